@@ -6,6 +6,7 @@ mod kafka;
 mod mqtt;
 mod nats;
 pub(crate) mod processes;
+mod restarts;
 mod scoreboard;
 
 use std::time::Duration;

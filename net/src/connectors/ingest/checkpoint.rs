@@ -1,4 +1,4 @@
-//! The position in a NATS stream or a Kafka partition through which every message has been handled.
+//! The position in a NATS stream, a Kafka partition or an MQTT session through which every message has been handled.
 //!
 //! The cluster stores it, because the server's own position moves when retention discards messages and goes back when the
 //! store is restored.

@@ -77,6 +77,40 @@ impl<'a> Marks<'a> {
         self.is_duplicate(&probe(mark.owner.as_bytes(), &mark.id(number)))
     }
 
+    /// Returns whether any slot has applied a write of `source`. Cost: up to one command for each slot.
+    pub(super) fn has_records_of(&mut self, source: &str) -> Result<bool, String> {
+        let (id, mut asked) = (format!("{source}#0"), vec![false; SLOT_COUNT.into()]);
+        let keys = (0_u32..).map(|number| format!("ingest-{number}"));
+        let keys = keys.filter(|key| !std::mem::replace(&mut asked[usize::from(slot_of(key.as_bytes()).0)], true));
+        let probes: Vec<_> = keys.take(SLOT_COUNT.into()).map(|key| probe(key.as_bytes(), &id)).collect();
+        for batch in probes.chunks(PROBES_MAX) {
+            if !self.are_all_fenced(batch) {
+                for probe in batch {
+                    if self.is_duplicate(probe)? {
+                        return Ok(true);
+                    }
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Sends probes together, without retries.
+    fn are_all_fenced(&mut self, probes: &[Vec<u8>]) -> bool {
+        let commands = probes.iter().map(|probe| Command::decode(probe).expect("it was encoded here"));
+        let (mut in_flight, mut fenced) =
+            (commands.take_while(|command| self.client.submit(command).is_ok()).count(), 0);
+        while in_flight > 0 {
+            let ended =
+                self.client.poll(|it| fenced += usize::from(verdict(it.outcome).map(is_duplicate) == Ok(false)));
+            in_flight -= ended;
+            if ended == 0 {
+                self.client.wait(RETRY_PAUSE);
+            }
+        }
+        fenced == probes.len()
+    }
+
     /// Reads a mark by bisection; `None` if it was never raised. Cost: 65 round trips.
     pub(super) fn read(&mut self, mark: &Mark) -> Result<Option<u64>, String> {
         if !self.has_reached(mark, 0)? {
@@ -209,6 +243,9 @@ pub(super) fn short_name(text: &str) -> String {
     let hash = Sha256::digest(text).into_iter().take(8).fold(0, |hash, byte| hash << 8 | u64::from(byte));
     format!("ingest-{hash:016x}")
 }
+
+/// How many probes are sent together.
+const PROBES_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests {

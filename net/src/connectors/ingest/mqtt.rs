@@ -1,9 +1,13 @@
 //! Reads a topic filter of an MQTT 3.1.1 broker, with QoS 1 and a persistent session.
 //!
+//! # Position
+//! A checkpoint keeps the id of the last packet, so that a hole also shows between two runs. Its sequence is a count of packets,
+//! which only grows, above the 16 bits of that id. Packets are acknowledged in order, once the checkpoint covers them.
+//!
 //! # Threads
 //! One thread drives the connection and blocks when the writer is behind. The writer never blocks on it: the request channel
 //! has room for an acknowledgement of every packet id, and nothing waits while it holds the lock. A second connection, on its
-//! own thread, watches the broker's drop counter.
+//! own thread, reads the broker's version and drop counter. A third thread asks for a packet when the feed pauses.
 
 mod drops;
 
@@ -19,12 +23,13 @@ use rumqttc::{
     Client, ConnectReturnCode, Connection, ConnectionError, MqttOptions, Packet, Publish, QoS, SubscribeReasonCode,
 };
 
-use super::marks::Mark;
+use super::checkpoint::{Checkpoint, Checkpoints};
+use super::marks::{Mark, Marks};
 use super::rows::{Delivery, Mapper};
 use super::{Event, Link, Position, Retained, Setup, spawn_reader};
 use crate::connectors::feed::error::shown;
 use crate::connectors::login::Login;
-use drops::{COUNTER_TOPIC, Drops};
+use drops::{COUNTER_TOPIC, Drops, Novelty, VERSION_TOPIC};
 
 /// Connects and starts the threads. `host` may start with `USER:PASSWORD@`.
 pub(super) fn open(mut setup: Setup<'_>, host: &str, port: u16, filter: &str) -> Result<Link, String> {
@@ -38,34 +43,49 @@ pub(super) fn open(mut setup: Setup<'_>, host: &str, port: u16, filter: &str) ->
         }
         options
     };
-    let mark = Mark::new(&format!("{name}\n{host}:{port}"), "session");
+    let feed = format!("{name}\n{host}:{port}");
+    let mark = Mark::new(&feed, "session");
+    let stored = Checkpoint::new(&feed, None).load(&mut setup.marks)?.map_or(0, |position| position.sequence);
+    let last_id = u16::try_from(stored % (1 << u16::BITS)).expect("it is a remainder");
+    let state = Mutex::new(State { count: stored >> u16::BITS, drops: Drops::after(last_id), ..State::default() });
     let had_session = setup.marks.has_reached(&mark, 0)?;
     let mut options = options_for(&name);
     options.set_clean_session(false).set_manual_acks(true).set_max_packet_size(PACKET_BYTES_MAX, PACKET_BYTES_MAX);
     let (client, mut connection) = Client::new(options, REQUESTS_MAX);
-    let session = Arc::new(Session { client, events: setup.events.clone(), state: Mutex::default() });
+    let session = Arc::new(Session { client, events: setup.events.clone(), state });
     let mut reader = Reader {
         session: Arc::clone(&session),
         filter: filter.to_owned(),
         mapper,
-        receipt: 0,
         had_session,
         retained: Retained::NewSession,
         is_subscribed: false,
         warns_of_retained: setup.plan.sequence.is_none(),
-        warns_of_redelivery: setup.plan.unprotected().is_some(),
+        is_unprotected: setup.plan.unprotected().is_some(),
     };
     if let Some(Incoming(packet)) = connection.iter().next().transpose().map_err(|error| describe(&error))? {
         reader.handle_packet(packet)?;
     }
     setup.marks.raise(&mark, 0)?;
-    let (monitor, counters) = Client::new(options_for(&format!("{name}-sys")), 2);
-    monitor.try_subscribe(COUNTER_TOPIC, QoS::AtMostOnce).map_err(|error| error.to_string())?;
-    let handle = Handle { session: Arc::clone(&session), monitor };
-    thread::spawn(move || session.watch_drops(counters));
-    let (source, acknowledge) = (setup.source(), Box::new(move |receipt| handle.acknowledge(receipt)));
+    session.state.lock().drops.may_overlap = record_filter(&mut setup.marks, (&feed, filter), reader.retained)?;
+    let (monitor, statistics) = Client::new(options_for(&format!("{name}-sys")), 8);
+    let handle = Handle { session: Arc::clone(&session), monitor: monitor.clone() };
+    let (watcher, filter) = (Arc::clone(&session), filter.to_owned());
+    thread::spawn(move || watcher.watch_broker(&monitor, statistics));
+    thread::spawn(move || session.probe_in_pauses(&filter));
+    let (source, acknowledge) = (setup.source(), Box::new(move |sequence| handle.acknowledge(sequence)));
     let ended = spawn_reader(setup.events, move || reader.follow(connection));
-    Ok(Link { source, acknowledge, checkpoints: None, ended: Some(ended) })
+    Ok(Link { source, acknowledge, checkpoints: Some(Checkpoints::new(feed)), ended: Some(ended) })
+}
+
+/// Records that a session subscribes to a filter, and returns whether it may have another one too.
+fn record_filter(marks: &mut Marks<'_>, (feed, filter): (&str, &str), session: Retained) -> Result<bool, String> {
+    let (known, mixed) = (Mark::new(&format!("{feed}\n{filter}"), "filter"), Mark::new(feed, "mixed"));
+    if matches!(session, Retained::ResumedSession) && !marks.has_reached(&known, 0)? {
+        marks.raise(&mixed, 0)?;
+    }
+    marks.raise(&known, 0)?;
+    marks.has_reached(&mixed, 0)
 }
 
 /// What the threads share.
@@ -77,10 +97,35 @@ struct Session {
 
 #[derive(Default)]
 struct State {
-    /// Packet ids of the current connection, by receipt.
+    /// Packet ids of the current connection, by the sequence of their position.
     unacknowledged: HashMap<u64, u16>,
+    /// The upper part of the latest position.
+    count: u64,
     drops: Drops,
+    /// Messages with an id since the last probe.
+    unprobed: u64,
+    is_probe_due: bool,
+    connections: u64,
+    is_connected: bool,
     is_closed: bool,
+}
+
+impl State {
+    /// Returns a new position, with an even count.
+    fn advance(&mut self) -> Position {
+        self.count = (self.count | 1) + 1;
+        self.position()
+    }
+
+    /// Returns the position of a QoS 0 message. The broker sends any number of them, so those in a row share one.
+    fn stay(&mut self) -> Position {
+        self.count |= 1;
+        self.position()
+    }
+
+    fn position(&self) -> Position {
+        Position { sequence: self.count << u16::BITS | u64::from(self.drops.last_id()), time_ns: 0, partition: None }
+    }
 }
 
 impl Session {
@@ -89,28 +134,84 @@ impl Session {
         let _ = self.events.send(event);
     }
 
-    /// Ends at the first error, because many brokers forbid this topic or a second connection.
-    fn watch_drops(&self, mut connection: Connection) {
-        for event in connection.iter().map_while(Result::ok) {
-            let Incoming(Packet::Publish(publish)) = event else { continue };
-            let Ok(count) = String::from_utf8_lossy(&publish.payload).parse() else { continue };
-            if !self.state.lock().drops.record_counter(count) {
-                continue;
+    fn report_losses(&self) {
+        let take_loss = || self.state.lock().drops.take_loss();
+        std::iter::from_fn(take_loss).for_each(|why| self.send(Event::Gap { why, position: None }));
+    }
+
+    /// Reads the broker's version and drop counter. Many brokers forbid these topics or a second connection, so an attempt
+    /// that has read nothing is repeated only when the main connection is.
+    fn watch_broker(&self, monitor: &Client, mut connection: Connection) {
+        loop {
+            let (connections, mut has_read) = (self.state.lock().connections, false);
+            for event in connection.iter().map_while(Result::ok) {
+                match event {
+                    Incoming(Packet::ConnAck(_)) => {
+                        for topic in [VERSION_TOPIC, COUNTER_TOPIC] {
+                            // The channel has room, and a failure is reported as an unknown broker.
+                            let _ = monitor.try_subscribe(topic, QoS::AtMostOnce);
+                        }
+                    }
+                    Incoming(Packet::Publish(publish)) => {
+                        has_read = true;
+                        self.handle_statistic(&publish);
+                    }
+                    _ => {}
+                }
             }
-            self.send(Event::Warning(format!(
-                "the MQTT broker has dropped {count} messages from full queues since it started, over all its clients"
-            )));
-            // The newest messages are the ones dropped, so only a later packet shows the hole. Request one, the retained
-            // counter, once the backlog is drained.
             loop {
                 thread::sleep(RETRY_AFTER);
                 let state = self.state.lock();
-                if state.unacknowledged.is_empty() || state.is_closed {
+                if state.is_closed {
+                    return;
+                } else if state.is_connected && (has_read || state.connections != connections) {
                     break;
                 }
             }
-            let _ = self.client.try_subscribe(COUNTER_TOPIC, QoS::AtLeastOnce);
-            let _ = self.client.try_unsubscribe(COUNTER_TOPIC);
+        }
+    }
+
+    fn handle_statistic(&self, publish: &Publish) {
+        if publish.topic == VERSION_TOPIC {
+            self.state.lock().drops.is_mosquitto = publish.payload.starts_with(b"mosquitto");
+        } else if let Ok(count) = String::from_utf8_lossy(&publish.payload).parse()
+            && self.state.lock().drops.record_counter(count)
+        {
+            self.state.lock().is_probe_due = true;
+            self.send(Event::Warning(format!(
+                "the MQTT broker has dropped {count} messages from full queues since it started, over all its clients"
+            )));
+        }
+        self.report_losses();
+    }
+
+    /// The newest messages are the ones dropped, so only a later packet shows the hole. This requests one, a retained
+    /// statistic, when the feed pauses after its queue may have been full.
+    fn probe_in_pauses(&self, filter: &str) {
+        let mut previous = None;
+        for check in 1_u64.. {
+            thread::sleep(CHECK_INTERVAL);
+            let mut state = self.state.lock();
+            if state.is_closed {
+                return;
+            }
+            let is_paused = previous.replace(state.count) == Some(state.count) && state.unacknowledged.is_empty();
+            if let Some(topic) = state.drops.probe_topic().filter(|topic| !matches(topic, filter))
+                && is_paused
+                && state.is_connected
+                && (state.is_probe_due || state.unprobed >= UNPROBED_MAX)
+            {
+                (state.is_probe_due, state.unprobed) = (false, 0);
+                let _ = (self.client.try_subscribe(topic, QoS::AtLeastOnce), self.client.try_unsubscribe(topic));
+            }
+            let is_unknown = check == UNKNOWN_AFTER_CHECKS && !state.drops.is_mosquitto;
+            drop(state);
+            if is_unknown {
+                self.send(Event::Warning(format!(
+                    "messages that the MQTT broker drops may go unnoticed; detecting that needs Mosquitto, and the right to \
+                     read {VERSION_TOPIC}"
+                )));
+            }
         }
     }
 }
@@ -122,10 +223,10 @@ struct Handle {
 }
 
 impl Handle {
-    fn acknowledge(&self, receipt: u64) {
+    fn acknowledge(&self, sequence: u64) {
         // The lock keeps this from slipping onto a later connection, where the id may belong to another message.
         let mut state = self.session.state.lock();
-        if let Some(pkid) = state.unacknowledged.remove(&receipt) {
+        if let Some(pkid) = state.unacknowledged.remove(&sequence) {
             // It fails only if the reader has ended, and then the broker redelivers.
             let _ = self.session.client.try_ack(&Publish { pkid, ..Publish::new("", QoS::AtLeastOnce, "") });
         }
@@ -143,14 +244,14 @@ struct Reader {
     session: Arc<Session>,
     filter: String,
     mapper: Mapper,
-    receipt: u64,
     /// Whether the broker should know this client.
     had_session: bool,
     retained: Retained,
     is_subscribed: bool,
     /// Whether the warning about unnumbered retained copies is still due.
     warns_of_retained: bool,
-    warns_of_redelivery: bool,
+    /// Whether a message that is passed on twice takes effect twice.
+    is_unprotected: bool,
 }
 
 impl Reader {
@@ -185,6 +286,7 @@ impl Reader {
         let mut state = self.session.state.lock();
         state.unacknowledged.clear();
         state.drops.record_disconnect();
+        state.is_connected = false;
         connection.eventloop.clean();
         Ok(())
     }
@@ -192,13 +294,8 @@ impl Reader {
     fn handle_packet(&mut self, packet: Packet) -> Result<(), String> {
         match packet {
             Packet::ConnAck(answer) => {
-                self.session.send(Event::Connected);
-                if std::mem::replace(&mut self.had_session, true) && !answer.session_present {
-                    let why = "the MQTT broker lost this reader's session, and with it any messages published while it was \
-                               disconnected; enable persistence on the broker";
-                    self.session.send(Event::Gap { why: why.to_owned(), position: None });
-                }
                 self.retained = if answer.session_present { Retained::ResumedSession } else { Retained::NewSession };
+                self.on_connected();
                 // A session of an earlier run may have another filter, so each run subscribes at least once.
                 self.is_subscribed &= answer.session_present;
                 if !self.is_subscribed {
@@ -224,24 +321,44 @@ impl Reader {
         Ok(())
     }
 
+    fn on_connected(&mut self) {
+        self.session.send(Event::Connected);
+        let is_new = matches!(self.retained, Retained::NewSession);
+        let mut state = self.session.state.lock();
+        (state.connections, state.is_connected, state.is_probe_due) = (state.connections + 1, true, !is_new);
+        if is_new {
+            state.drops.record_new_session();
+        }
+        let position = state.advance();
+        drop(state);
+        if std::mem::replace(&mut self.had_session, true) && is_new {
+            let why = "the MQTT broker lost this reader's session, and with it any messages published while it was \
+                       disconnected; enable persistence on the broker";
+            self.session.send(Event::Gap { why: why.to_owned(), position: None });
+        }
+        self.session.send(Event::Vacant(position));
+    }
+
+    fn record_packet(&self, publish: &Publish) -> (Position, Novelty) {
+        let mut state = self.session.state.lock();
+        if publish.qos == QoS::AtMostOnce {
+            return (state.stay(), Novelty::New);
+        }
+        let (novelty, position) = (state.drops.record_packet(publish), state.advance());
+        state.unacknowledged.insert(position.sequence, publish.pkid);
+        state.unprobed += 1;
+        (position, novelty)
+    }
+
     fn handle_publish(&mut self, publish: &Publish) {
-        let lost = self.session.state.lock().drops.record_packet(publish);
-        if lost > 0 {
-            let why = format!("lost {lost} messages: the MQTT broker's queue was full; raise its max_queued_messages");
-            self.session.send(Event::Gap { why, position: None });
-        }
-        let label = format!("topic {}", shown(&publish.topic));
+        let (position, novelty) = self.record_packet(publish);
+        self.session.report_losses();
+        let (label, retained) = (format!("topic {}", shown(&publish.topic)), publish.retain.then_some(self.retained));
         let is_wanted = matches(&publish.topic, &self.filter);
-        if !is_wanted && publish.topic == COUNTER_TOPIC {
-            let _ = self.session.client.try_ack(publish);
-            return;
+        let is_probe = !is_wanted && [VERSION_TOPIC, COUNTER_TOPIC].contains(&publish.topic.as_str());
+        if is_probe || (self.is_unprotected && novelty == Novelty::Repeated) {
+            return self.session.send(Event::Vacant(position));
         }
-        self.receipt += 1;
-        if publish.qos != QoS::AtMostOnce {
-            self.session.state.lock().unacknowledged.insert(self.receipt, publish.pkid);
-        }
-        let (position, retained) =
-            (Position { sequence: self.receipt, time_ns: 0, partition: None }, publish.retain.then_some(self.retained));
         if !is_wanted {
             let why = format!(
                 "{label}: discarded, because it matches only an earlier subscription; use one --source per filter"
@@ -252,9 +369,9 @@ impl Reader {
             let text = "retained messages may be outdated, so they only create missing keys and fields; --sequence applies newer ones";
             self.session.send(Event::Warning(text.to_owned()));
         }
-        if publish.dup && !publish.retain && self.warns_of_redelivery {
-            let text = format!("{label}: redelivered, and so possibly applied twice; --sequence prevents that");
-            self.session.send(Event::Warning(text));
+        if self.is_unprotected && novelty == Novelty::Unknown && !publish.retain {
+            let why = format!("{label}: redelivered, and so possibly applied twice; --sequence prevents that");
+            self.session.send(Event::Gap { why, position: None });
         }
         let delivery = Delivery { label, number: None, position, retained };
         self.session.send(self.mapper.map_record(Some(publish.topic.as_bytes()), &publish.payload, delivery));
@@ -283,6 +400,11 @@ const PACKET_BYTES_MAX: usize = 256 << 20;
 /// More than there are packet ids.
 const REQUESTS_MAX: usize = 1 << 17;
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// A broker that has not named itself by then is reported as unknown.
+const UNKNOWN_AFTER_CHECKS: u64 = 15;
+/// Mosquitto's default for messages in flight. Fewer cannot have filled the queue of a connected client.
+const UNPROBED_MAX: u64 = 20;
 
 #[cfg(test)]
 mod tests {

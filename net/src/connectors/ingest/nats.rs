@@ -5,6 +5,7 @@
 
 mod connection;
 mod consumer;
+mod identity;
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::SyncSender;
@@ -19,11 +20,12 @@ use futures_util::StreamExt as _;
 use tokio::sync::mpsc::{Receiver, UnboundedReceiver, unbounded_channel};
 
 use super::checkpoint::{Checkpoint, Checkpoints};
-use super::marks::{Mark, Marks, short_name};
 use super::rows::{Delivery, Mapper};
 use super::{Event, Link, Position, Setup, spawn_reader};
 use crate::connectors::blocking::block_on;
-use consumer::Consumer;
+use crate::connectors::login::Login;
+use consumer::{Consumer, Start};
+use identity::{Identity, Relation};
 
 /// Connects and starts the thread that reads the stream.
 pub(super) fn open(mut setup: Setup<'_>, server: &str, stream: &str) -> Result<Link, String> {
@@ -36,14 +38,11 @@ pub(super) fn open(mut setup: Setup<'_>, server: &str, stream: &str) -> Result<L
     let consumer = block_on(&runtime, Consumer::find(&stream, &name))?;
 
     let info = stream.cached_info();
-    let identity = format!("{name}\n{}\n{}", info.config.name, nanos(info.created));
+    let address = Login::split(server.split_once("://").map_or(server, |(_, authority)| authority)).1;
+    let identity = Identity::find(&mut setup, address, info, &consumer)?;
     let is_numbered = setup.plan.sequence.is_none();
-    let source = if is_numbered {
-        choose_source(&mut setup.marks, &identity, format!("{name}-{:x}", info.created.unix_timestamp()))?
-    } else {
-        setup.source()
-    };
-    let checkpoint = Checkpoint::new(&identity, None);
+    let source = if is_numbered { identity.choose_source(&mut setup.marks)? } else { setup.source() };
+    let (checkpoint, checkpoints) = (Checkpoint::new(&identity.feed(), None), Checkpoints::new(identity.feed()));
     let stored = checkpoint.load(&mut setup.marks)?;
     let sequence = consumer.floor().unwrap_or(info.state.first_sequence.saturating_sub(1));
     let at_server = Position { sequence, time_ns: nanos(info.state.last_timestamp), partition: None };
@@ -64,13 +63,13 @@ pub(super) fn open(mut setup: Setup<'_>, server: &str, stream: &str) -> Result<L
     let mut reader = Reader {
         context,
         stream,
-        name,
+        identity,
         mapper,
         events,
         receipts,
         failures,
         unacknowledged,
-        passed: 0,
+        passed: if is_numbered { seen.sequence } else { 0 },
         seen,
         accounted,
     };
@@ -84,33 +83,20 @@ pub(super) fn open(mut setup: Setup<'_>, server: &str, stream: &str) -> Result<L
         })
     });
     let acknowledge = Box::new(move |sequence| _ = acknowledge.send(sequence));
-    Ok(Link { source, acknowledge, checkpoints: Some(Checkpoints::new(identity)), ended: Some(ended) })
-}
-
-/// Returns the source name under which a stream's messages are deduplicated.
-///
-/// `by_second` is the name that existing clusters have records of. Streams created in the same second share it, so the first
-/// to claim it keeps it and the others are named by their full identity.
-fn choose_source(marks: &mut Marks<'_>, identity: &str, by_second: String) -> Result<String, String> {
-    let is_owner = Mark::new(identity, "owner");
-    if marks.has_reached(&is_owner, 0)? || marks.raise(&Mark::new(&by_second, "claimed"), 0)? {
-        marks.raise(&is_owner, 0)?;
-        return Ok(by_second);
-    }
-    Ok(short_name(identity))
+    Ok(Link { source, acknowledge, checkpoints: Some(checkpoints), ended: Some(ended) })
 }
 
 struct Reader {
     context: Context,
     stream: Stream,
-    name: String,
+    identity: Identity,
     mapper: Mapper,
     events: SyncSender<Event>,
     receipts: UnboundedReceiver<u64>,
     failures: Receiver<BrokerError>,
     /// The latest delivery of each message that the writer has.
     unacknowledged: BTreeMap<u64, Message>,
-    /// The last sequence passed to the writer.
+    /// The last sequence passed to the writer, or covered by the checkpoint.
     passed: u64,
     /// The highest sequence and time received, in this run or an earlier one.
     seen: Position,
@@ -145,11 +131,13 @@ impl Reader {
     async fn subscribe(&mut self) -> Result<pull::Stream, BrokerError> {
         self.check_stream().await?;
         self.account_for(self.stream.cached_info().state.first_sequence);
-        let consumer = Consumer::find(&self.stream, &self.name).await?;
+        let consumer = Consumer::find(&self.stream, &self.identity.reader).await?;
         // After a restore the server's floor is the lower one, and rereading from there exposes reused numbers.
         let own = self.unacknowledged.first_key_value().map_or(self.passed.max(1), |(first, _)| *first);
         let start = consumer.floor().map_or(own, |floor| floor.min(self.accounted) + 1);
-        let messages = consumer.replace(&self.stream, start).await?;
+        // After a power cut the consumer may instead be ahead of the stream, so the last message is always read again.
+        let sequence = if self.passed > 0 { start.min(self.passed) } else { start };
+        let messages = consumer.replace(&self.stream, Start { origin_ns: self.identity.origin_ns, sequence }).await?;
         self.send(Event::Connected);
         Ok(messages)
     }
@@ -226,10 +214,15 @@ impl Reader {
         let known = self.stream.cached_info();
         let stream = look_up(&self.context, &known.config.name).await?;
         let info = stream.cached_info();
-        if info.created != known.created {
-            return Err(BrokerError::Fatal(
-                "the NATS stream was recreated; restart ingest to read the new one".to_owned(),
-            ));
+        if info.created != known.created
+            && Consumer::find(&stream, &self.identity.reader).await?.origin_ns() != Some(self.identity.origin_ns)
+        {
+            let stop = |why: &str| Err(BrokerError::Fatal(format!("the NATS stream {why}")));
+            match self.identity.relate(info, self.seen) {
+                Relation::Same => {}
+                Relation::Recreated => return stop("was recreated; restart ingest to read the new one"),
+                Relation::Unknown => return stop("may have been recreated; restart ingest to check it again"),
+            }
         }
         if info.state.last_sequence < self.seen.sequence {
             return Err(self.rewound(&format!("ends at sequence {}", info.state.last_sequence)));
@@ -239,9 +232,12 @@ impl Reader {
     }
 
     fn rewound(&self, symptom: &str) -> BrokerError {
+        let time = jiff::Timestamp::from_nanosecond(self.seen.time_ns.into()).unwrap_or_default();
         BrokerError::Fatal(format!(
             "the NATS stream {symptom}, but was already read through {}: it was restored or truncated, and new messages \
-             would be dropped as duplicates; read it from the start with a new --source (with --sequence, just restart)",
+             would be dropped as duplicates; with --sequence, just restart; otherwise use a new --source, but first create \
+             a pull consumer of that name that starts at the sequence of the first message stored after {time}, or the \
+             earlier ones are applied twice",
             self.seen.sequence
         ))
     }

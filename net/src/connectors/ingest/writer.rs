@@ -316,8 +316,8 @@ impl<'a> Writer<'a> {
 
     /// Returns the result of a run that was asked to stop `waited` ago; `None` while queued input is still to be taken.
     fn stop_result(&self, is_drained: bool, waited: Duration) -> Option<Result<(), String>> {
-        // Everything above a checkpoint is read again.
-        if !is_drained && self.link.checkpoints.is_none() {
+        // Everything above the checkpoint of a log is read again.
+        if !is_drained && self.plan.kind != FeedKind::Log {
             let why = "stopped with input still queued; standard input and QoS 0 messages are not redelivered";
             return (waited > DRAIN_TIME / 2).then(|| Err(why.to_owned()));
         }

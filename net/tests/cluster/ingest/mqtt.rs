@@ -1,8 +1,10 @@
 //! Backlogs, retained messages, losses and logins, against Mosquitto.
 
+use nix::sys::signal::Signal;
 use rumqttc::{Client, Event, MqttOptions, Packet, QoS};
 
 use super::processes::{Ingest, Server};
+use super::restarts::{COUNT, count_through_restarts, counting};
 use super::{commands, get, set};
 use crate::daemons::{Cluster, Shape, quorate};
 
@@ -19,6 +21,21 @@ impl Fixture {
             )
         };
         Some(Self { server: Server::configured("mosquitto", config)?, cluster: Cluster::start(&Shape::one()) })
+    }
+
+    /// Starts a broker that saves its sessions when it stops.
+    fn persistent(settings: &str) -> Option<Self> {
+        // Started as root, the broker would otherwise become a user who cannot write to its folder.
+        Self::start(&format!("user root\npersistence true\n{settings}"))
+    }
+
+    fn url(&self) -> String {
+        format!("mqtt://127.0.0.1:{}/t/# --source s", self.server.port)
+    }
+
+    /// Publishes messages with keys of their own.
+    fn publish_keys(&self, numbers: std::ops::RangeInclusive<u64>) {
+        self.publish("t/1", numbers.map(|number| set(&format!("k{number}"), number)));
     }
 
     /// `arguments` start with the topic filter.
@@ -116,6 +133,98 @@ fn messages_dropped_from_a_full_queue_are_reported() {
     let mut ingest = mqtt.ingest("t/1");
     ingest.wait_for_output("lost 500 messages");
     ingest.stop_at(&mqtt.cluster, "k1000", 1_000).exits(1, &["max_queued_messages"]);
+}
+
+#[test]
+fn messages_are_counted_exactly_across_restarts() {
+    let Some(mut mqtt) = Fixture::persistent("max_queued_messages 0") else { return };
+    mqtt.register();
+    mqtt.publish_keys(1..=COUNT - 1);
+    let arguments = mqtt.url() + " --sequence n";
+    let ingest = count_through_restarts(&mqtt.cluster, &mut mqtt.server, &arguments, Server::stop);
+    mqtt.publish_keys(COUNT..=COUNT);
+    ingest.has_counted(&mqtt.cluster, COUNT, &["errors: 0"]);
+}
+
+#[test]
+fn unnumbered_messages_survive_a_restart_of_the_broker_but_those_of_a_killed_reader_are_errors() {
+    let Some(mut mqtt) = Fixture::persistent("max_queued_messages 0") else { return };
+    mqtt.register();
+    let mut ingest = counting(&mqtt.cluster, &mqtt.url());
+    mqtt.publish_keys(1..=2_999);
+    ingest.wait_for_count(&mqtt.cluster, 500);
+    mqtt.server.restart();
+    mqtt.publish_keys(3_000..=3_000);
+    ingest.has_counted(&mqtt.cluster, 3_000, &["errors: 0"]);
+    // A message that does not fit the templates stays unacknowledged, like one that was being written.
+    mqtt.publish_keys(3_001..=3_001);
+    let arguments = format!("ingest {}", mqtt.url());
+    commands::start(&mqtt.cluster.native(1), &arguments, &["INCR {other}"]).wait_for_output("error: topic t/1");
+    counting(&mqtt.cluster, &mqtt.url()).stop_at(&mqtt.cluster, "count:3001", 1).exits(1, &["possibly applied twice"]);
+}
+
+#[test]
+fn drops_are_reported_although_a_restart_resets_the_counter() {
+    let Some(mut mqtt) = Fixture::persistent("") else { return };
+    mqtt.register();
+    mqtt.publish_keys(1..=1_001);
+    mqtt.server.restart();
+    let mut ingest = mqtt.ingest("t/#");
+    ingest.wait_for_output("lost 1 messages");
+    ingest.stop_at(&mqtt.cluster, "k1000", 1_000).exits(1, &["errors: 1"]);
+}
+
+#[test]
+fn drops_are_reported_after_the_broker_has_restarted() {
+    let Some(mut mqtt) = Fixture::persistent("") else { return };
+    let mut ingest = mqtt.subscribed("");
+    mqtt.server.restart();
+    ingest.wait_for_output("resumed");
+    ingest.signal(Signal::SIGSTOP);
+    mqtt.publish_keys(1..=3_000);
+    ingest.signal(Signal::SIGCONT);
+    ingest.wait_for_output("error: lost ");
+    ingest.stop().exits(1, &["max_queued_messages"]);
+}
+
+#[test]
+fn drops_at_the_end_of_one_run_are_reported_by_the_next() {
+    let Some(mqtt) = Fixture::start("") else { return };
+    mqtt.register();
+    mqtt.publish_keys(1..=1_500);
+    let (_, first) = mqtt.ingest("t/1").stop_at(&mqtt.cluster, "k1000", 1_000).end();
+    // The first run reports them only if it lasts until the feed has paused.
+    if !first.contains("lost 500 messages") {
+        mqtt.ingest("t/1").wait_for_output("lost 500 messages");
+    }
+}
+
+#[test]
+fn a_broker_that_restarts_from_an_older_save_is_an_error() {
+    let Some(mut mqtt) = Fixture::persistent("") else { return };
+    mqtt.register();
+    mqtt.server.restart();
+    mqtt.publish_keys(1..=100);
+    mqtt.ingest("t/#").stop_at(&mqtt.cluster, "k100", 100).exits(0, &["errors: 0"]);
+    mqtt.publish_keys(101..=200);
+    mqtt.server.kill();
+    mqtt.server.restart();
+    let mut ingest = mqtt.ingest("t/#");
+    ingest.wait_for_output("restarted from an older save");
+    ingest.stop().exits(1, &["errors: 1"]);
+}
+
+#[test]
+fn overlapping_filters_are_no_loss_and_an_unknown_broker_is_announced() {
+    let Some(mut mqtt) = Fixture::start("") else { return };
+    mqtt.register();
+    mqtt.retain("u/1", "wider", 1);
+    let mut ingest = mqtt.ingest("#");
+    ingest.wait_for_key(&mqtt.cluster, "wider", 1);
+    mqtt.publish_keys(1..=50);
+    ingest.stop_at(&mqtt.cluster, "k50", 50).exits(0, &["errors: 0"]);
+    mqtt.server.reconfigure("sys_interval 1", "sys_interval 0");
+    mqtt.ingest("#").wait_for_output("may go unnoticed");
 }
 
 #[test]

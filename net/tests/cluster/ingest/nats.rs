@@ -2,10 +2,13 @@
 
 use std::ops::RangeInclusive;
 
+use async_nats::jetstream::consumer::{DeliverPolicy, pull};
 use async_nats::jetstream::stream::{Config, RetentionPolicy};
 use async_nats::jetstream::{self, Context};
+use futures_util::StreamExt as _;
 
 use super::processes::{Ingest, Server};
+use super::restarts::{COUNT, assert_counted, count_through_restarts, counting};
 use super::{commands, get, set};
 use crate::daemons::{Cluster, Shape, until};
 use crate::resp::Reply;
@@ -40,8 +43,15 @@ impl Nats {
     /// Publishes messages that set the key `a`.
     fn publish(&self, numbers: RangeInclusive<u64>) {
         self.with(async |context| {
-            for number in numbers {
-                context.publish("S", set("a", number).into()).await?.await?;
+            let numbers: Vec<u64> = numbers.collect();
+            for batch in numbers.chunks(200) {
+                let mut acknowledgements = Vec::new();
+                for number in batch {
+                    acknowledgements.push(context.publish("S", set("a", *number).into()).await?);
+                }
+                for acknowledgement in acknowledgements {
+                    acknowledgement.await?;
+                }
             }
             Ok(())
         });
@@ -60,6 +70,40 @@ impl Nats {
     fn deliver(&self, cluster: &Cluster, numbers: RangeInclusive<u64>) {
         self.publish(numbers.clone());
         self.ingest(cluster).stop_at(cluster, "a", *numbers.end()).exits(0, &["errors: 0"]);
+    }
+
+    /// Makes a server with the known bug report another creation time after its next restart.
+    fn update_after_restart(&mut self) {
+        self.0.restart();
+        self.with(async |context| {
+            let config = context.get_stream("S").await?.cached_info().config.clone();
+            Ok(context.update_stream(Config { max_messages: config.max_messages.max(1 << 20) + 1, ..config }).await?)
+        });
+    }
+
+    fn delete_consumers(&self) {
+        self.with(async |context| {
+            let stream = context.get_stream("S").await?;
+            let _ = (stream.delete_consumer("s").await, stream.delete_consumer("s-2").await);
+            Ok(())
+        });
+    }
+
+    /// Creates a consumer as an operator or an earlier release does, and leaves `pending` messages unacknowledged.
+    fn create_consumer(&self, name: &str, start_sequence: u64, pending: usize) {
+        self.with(async |context| {
+            let deliver_policy = DeliverPolicy::ByStartSequence { start_sequence };
+            let config = pull::Config { durable_name: Some(name.into()), deliver_policy, ..Default::default() };
+            let consumer = context.get_stream("S").await?.create_consumer(config).await?;
+            if pending > 0 {
+                assert_eq!(consumer.fetch().max_messages(pending).messages().await?.count().await, pending);
+            }
+            Ok(())
+        });
+    }
+
+    fn counting(&self, cluster: &Cluster, source: &str) -> Ingest {
+        counting(cluster, &format!("{} --source {source}", self.url("nats://")))
     }
 
     fn copy_folder(&mut self, from: &str, to: &str) {
@@ -94,6 +138,85 @@ fn a_restored_stream_stops_the_feed_without_losing_messages() {
 }
 
 #[test]
+fn messages_are_counted_exactly_across_restarts_that_change_the_creation_time() {
+    let Some(mut nats) = Nats::start(Config::default()) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    nats.update_after_restart();
+    nats.publish(1..=COUNT - 1);
+    let arguments = nats.url("nats://");
+    let ingest = count_through_restarts(&cluster, &mut nats.0, &arguments, Server::kill);
+    nats.publish(COUNT..=COUNT);
+    ingest.has_counted(&cluster, COUNT, &["errors: 0"]);
+}
+
+#[test]
+fn a_running_reader_tells_a_new_creation_time_from_a_new_stream() {
+    let Some(mut nats) = Nats::start(Config { retention: RetentionPolicy::WorkQueue, ..Config::default() }) else {
+        return;
+    };
+    let cluster = Cluster::start(&Shape::one());
+    nats.publish(1..=5);
+    let mut ingest = nats.counting(&cluster, "s");
+    ingest.wait_for_count(&cluster, 5);
+    nats.update_after_restart();
+    nats.0.restart();
+    nats.publish(6..=10);
+    ingest.wait_for_count(&cluster, 10);
+    nats.create(Config::default());
+    nats.publish(11..=30);
+    ingest.exits(1, &["was recreated"]);
+    nats.counting(&cluster, "s").has_counted(&cluster, 30, &["recreated since the last run"]);
+}
+
+#[test]
+fn a_stream_is_recognised_without_its_consumer() {
+    let Some(mut nats) = Nats::start(Config::default()) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    nats.publish(1..=5);
+    nats.counting(&cluster, "s").has_counted(&cluster, 5, &[]);
+    nats.update_after_restart();
+    nats.0.restart();
+    nats.delete_consumers();
+    nats.publish(6..=100);
+    nats.counting(&cluster, "s").has_counted(&cluster, 100, &["processed: 95,"]);
+}
+
+#[test]
+fn a_stream_that_cannot_be_recognised_stops_the_feed_until_a_consumer_names_the_start() {
+    let Some(nats) = Nats::start(Config::default()) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    nats.publish(1..=2);
+    nats.counting(&cluster, "s").has_counted(&cluster, 2, &[]);
+    nats.create(Config { max_messages: 3, ..Config::default() });
+    nats.publish(0..=5);
+    nats.counting(&cluster, "s").exits(1, &["cannot tell whether this is the NATS stream", "consumer `s`"]);
+    // This is what an earlier release leaves if it dies with a server that then reports another creation time.
+    nats.create_consumer("s", 4, 2);
+    nats.counting(&cluster, "s").exits(1, &["cannot tell whether messages 4 to 5", "consumer `s`"]);
+    assert_counted(&cluster, 2);
+    nats.delete_consumers();
+    nats.create_consumer("s", 4, 0);
+    nats.counting(&cluster, "s").has_counted(&cluster, 5, &["errors: 0"]);
+}
+
+#[test]
+fn a_stream_that_lost_its_end_stops_the_feed_and_the_advice_counts_each_message_once() {
+    let Some(mut nats) = Nats::start(Config::default()) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    nats.publish(1..=3);
+    nats.copy_folder("store", "backup");
+    nats.publish(4..=6);
+    nats.counting(&cluster, "s").has_counted(&cluster, 6, &[]);
+    nats.copy_folder("backup", "store");
+    nats.publish(7..=20);
+    // After a power cut, the consumer's file may be newer than those of the messages.
+    nats.create_consumer("s", 7, 0);
+    nats.counting(&cluster, "s").exits(1, &["has a new message with sequence 6", "first create a pull consumer"]);
+    nats.create_consumer("second", 4, 0);
+    nats.counting(&cluster, "second").has_counted(&cluster, 20, &["errors: 0"]);
+}
+
+#[test]
 fn streams_created_in_the_same_second_do_not_collide() {
     let [Some(one), Some(other)] = [(); 2].map(|()| Nats::start(Config::default())) else { return };
     until("both are created in one second", || {
@@ -112,10 +235,12 @@ fn source_ids_of_the_first_release_still_deduplicate() {
     let Some(nats) = Nats::start(Config::default()) else { return };
     let (cluster, second) = (Cluster::start(&Shape::one()), nats.create(Config::default()));
     let identity = format!("S\n{}\n[WriteText {{ key: \"k\", value: Some(\"n\") }}]", cluster.name());
-    let id = format!("quorate-{:08x}-{second:x}#{}", crc32c::crc32c(identity.as_bytes()), 3 * 16);
+    let name = format!("quorate-{:08x}", crc32c::crc32c(identity.as_bytes()));
+    let id = format!("{name}-{second:x}#{}", 3 * 16);
     let replies = cluster.connect(1).pipeline([vec!["REQUEST.ID", &id], vec!["SET", "a", "3"]].into_iter());
     assert_eq!(replies, [Reply::ok(), Reply::ok()]);
     nats.publish(1..=4);
+    nats.create_consumer(&name, 1, 3);
     nats.ingest(&cluster).stop_at(&cluster, "a", 4).exits(0, &["processed: 4, duplicate writes skipped: 3"]);
 }
 

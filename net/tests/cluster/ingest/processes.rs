@@ -46,6 +46,11 @@ impl Server {
         }
     }
 
+    /// Sends SIGKILL.
+    pub(super) fn kill(&mut self) {
+        self.process = None;
+    }
+
     pub(super) fn restart(&mut self) {
         self.stop();
         self.process = Some(Process(self.command.spawn().expect("it is installed")));
@@ -130,6 +135,10 @@ impl Ingest {
         self.wait_for(&format!("{key} is {value}"), |_| super::get(cluster, key) == Some(value));
     }
 
+    pub(super) fn signal(&self, signal: Signal) {
+        kill(Pid::from_raw(self.process.0.id().cast_signed()), signal).expect("it is ours");
+    }
+
     /// Sends SIGTERM.
     pub(super) fn stop(self) -> Self {
         self.process.terminate();
@@ -157,7 +166,7 @@ impl Ingest {
         (code, self.output.clone())
     }
 
-    fn wait_for(&mut self, what: &str, is_there: impl Fn(&str) -> bool) {
+    pub(super) fn wait_for(&mut self, what: &str, is_there: impl Fn(&str) -> bool) {
         until(what, || {
             assert_eq!(self.process.0.try_wait().expect("it is ours"), None, "it ended before: {what}");
             self.output.extend(self.lines.try_iter());

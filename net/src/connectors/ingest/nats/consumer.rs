@@ -48,14 +48,30 @@ impl Consumer {
         self.info.as_ref().map(|info| info.delivered.stream_sequence)
     }
 
-    /// Replaces the consumer with one that starts at `start_sequence`.
-    pub(super) async fn replace(self, stream: &Stream, start_sequence: u64) -> Result<pull::Stream, BrokerError> {
+    /// Returns the [origin](super::identity) of the stream, if the consumer carries it.
+    pub(super) fn origin_ns(&self) -> Option<u64> {
+        self.info.as_ref()?.config.description.as_ref()?.strip_prefix(DESCRIPTION)?.parse().ok()
+    }
+
+    /// Tells the user how to choose the message at which the feed continues.
+    pub(super) fn how_to_start_at(&self, message: &str) -> String {
+        let verb = if self.info.is_some() { "recreate" } else { "create" };
+        format!("{verb} the pull consumer `{}` with the sequence of {message} as its start", self.names[0])
+    }
+
+    /// Replaces the consumer with a new one.
+    pub(super) async fn replace(
+        self,
+        stream: &Stream,
+        Start { origin_ns, sequence: start_sequence }: Start,
+    ) -> Result<pull::Stream, BrokerError> {
         let [current, spare] = self.names;
         let retention = stream.cached_info().config.retention;
         // A work queue holds only unacknowledged messages, and allows one consumer, which starts at the first.
         let is_queue = retention == RetentionPolicy::WorkQueue;
         let config = pull::Config {
             durable_name: Some(spare.clone()),
+            description: Some(format!("{DESCRIPTION}{origin_ns}")),
             deliver_policy: if is_queue {
                 DeliverPolicy::All
             } else {
@@ -87,9 +103,18 @@ impl Consumer {
     }
 }
 
+/// Where a new consumer starts.
+#[derive(Clone, Copy)]
+pub(super) struct Start {
+    pub(super) origin_ns: u64,
+    pub(super) sequence: u64,
+}
+
 fn is_at_limit(error: &ConsumerError) -> bool {
     matches!(error.kind(), ConsumerErrorKind::JetStream(error) if error.error_code() == ErrorCode::MAXIMUM_CONSUMERS_LIMIT)
 }
 
+/// Precedes the origin. Servers store it, so it must never change.
+const DESCRIPTION: &str = "quorate ingest; the stream was first seen with the creation time ";
 /// Long enough to outlast a failover without redelivery.
 const ACK_WAIT: Duration = Duration::from_secs(600);

@@ -1,0 +1,82 @@
+//! Numbered messages are counted exactly across restarts of the broker, of ingest, and of both together.
+
+use nix::sys::signal::Signal;
+
+use super::processes::{Ingest, Server};
+use super::{commands, get, set};
+use crate::daemons::{Cluster, Shape};
+use crate::resp::Reply;
+
+pub(super) const COUNT: u64 = 30_000;
+
+/// Starts a reader that counts each message in the key named by its field `n`.
+pub(super) fn counting(cluster: &Cluster, arguments: &str) -> Ingest {
+    commands::start(&cluster.native(1), &format!("ingest {arguments}"), &["INCR count:{n}"])
+}
+
+impl Ingest {
+    pub(super) fn wait_for_count(&mut self, cluster: &Cluster, number: u64) {
+        let key = format!("count:{number}");
+        self.wait_for(&key, |_| get(cluster, &key).is_some());
+    }
+
+    /// Stops a reader at the message `last`, and asserts that each message through that one was counted once.
+    #[track_caller]
+    pub(super) fn has_counted(mut self, cluster: &Cluster, last: u64, texts: &[&str]) {
+        self.wait_for_count(cluster, last);
+        self.stop().exits(0, texts);
+        assert_counted(cluster, last);
+    }
+}
+
+#[track_caller]
+pub(super) fn assert_counted(cluster: &Cluster, last: u64) {
+    let (keys, mut resp) = (Vec::from_iter((1..=last + 1).map(|number| format!("count:{number}"))), cluster.connect(1));
+    let counts = keys.chunks(1_000).flat_map(|keys| resp.pipeline(keys.iter().map(|key| vec!["GET", key.as_str()])));
+    let wrong: Vec<u64> = (1..).zip(counts).filter(|(_, count)| *count != Reply::bulk("1")).map(|(n, _)| n).collect();
+    assert!(wrong == [last + 1], "{} were not counted once, from {:?}", wrong.len(), wrong.first());
+}
+
+/// Reads most of [`COUNT`] messages, and returns the last reader. `end` stops or kills the broker.
+pub(super) fn count_through_restarts(
+    cluster: &Cluster,
+    server: &mut Server,
+    arguments: &str,
+    end: fn(&mut Server),
+) -> Ingest {
+    let mut ingest = counting(cluster, arguments);
+    for part in 1..=6 {
+        ingest.wait_for_count(cluster, COUNT * part / 7);
+        // Both restart first, then the broker, then ingest.
+        let (ends_broker, ends_ingest) = (part % 3 != 0, part % 3 != 2);
+        if ends_broker {
+            end(server);
+        }
+        let running = if ends_ingest {
+            ingest.signal(Signal::SIGKILL);
+            let (_, output) = ingest.end();
+            assert!(!output.lines().any(|line| line.starts_with("error:")), "{output}");
+            None
+        } else {
+            Some(ingest)
+        };
+        if ends_broker {
+            server.restart();
+        }
+        ingest = running.unwrap_or_else(|| counting(cluster, arguments));
+    }
+    ingest
+}
+
+#[test]
+fn standard_input_is_counted_exactly_across_restarts() {
+    let cluster = Cluster::start(&Shape::one());
+    let start = || counting(&cluster, "- --source s --sequence @line");
+    let lines = |count| (1..=count).map(|number| set("a", number)).collect::<String>();
+    let mut first = start();
+    first.write(lines(COUNT / 3));
+    first.wait_for_count(&cluster, COUNT / 4);
+    drop(first);
+    start().input(lines(COUNT)).exits(0, &["errors: 0"]);
+    assert_counted(&cluster, COUNT);
+}
