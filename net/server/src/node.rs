@@ -14,6 +14,7 @@ mod saving;
 pub mod simulation;
 
 use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
@@ -261,7 +262,8 @@ impl Node {
             }
         }
         if let Some(path) = &facts.settings.listen().unix {
-            let source = std::fs::create_dir_all(path);
+            // A umask may let the group use the sockets. It must not let the group replace them.
+            let source = std::fs::DirBuilder::new().recursive(true).mode(0o755).create(path);
             source.map_err(|source| StartError::Unix { path: path.clone(), source })?;
         }
         let mut node =

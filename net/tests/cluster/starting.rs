@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
@@ -227,6 +228,22 @@ fn systemd_is_notified_of_start_reload_and_stop() {
     cluster.node(1).signal(Signal::SIGTERM);
     expect("STOPPING=1");
     assert!(cluster.node_mut(1).end().success());
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn the_systemd_unit_opens_the_sockets_to_the_group_and_to_nobody_else() {
+    let setting = |name| include_str!("../../packaging/quorate.service").lines().find_map(|it| it.strip_prefix(name));
+    assert_eq!([setting("RuntimeDirectoryMode="), setting("StateDirectoryMode=")], [Some("0750"), Some("0700")]);
+    let mut cluster = Cluster::launch(&Shape::one().unix_sockets().set("listen", "shared_memory", true), &[false]);
+    cluster.node_mut(1).umask = setting("UMask=");
+    cluster.node_mut(1).start();
+    let directory = cluster.native_socket(1).with_file_name("");
+    let mode_of = |name: &str| Some(fs::metadata(directory.join(name)).ok()?.permissions().mode() & 0o777);
+    for name in ["native.shm", "native.sock", "native-0.shm", "resp.sock", "resp-0.sock", "peer.sock", "peer-0.shm"] {
+        assert_eq!(until(name, || mode_of(name)), 0o770, "{name}");
+    }
+    assert_eq!(mode_of(""), Some(0o750));
 }
 
 /// The kernel discards the signals to process 1 that have no handler.

@@ -252,6 +252,8 @@ pub(crate) struct Daemon {
     pub(crate) binary: Option<PathBuf>,
     /// The hard limit on open files that it is started with.
     pub(crate) open_files_max: Option<u32>,
+    /// The umask that it is started with, in octal.
+    pub(crate) umask: Option<&'static str>,
     follows_clients: bool,
     has_short_grace: bool,
     child: Option<Child>,
@@ -289,6 +291,7 @@ impl Cluster {
                 environment: Vec::new(),
                 binary: None,
                 open_files_max: None,
+                umask: None,
                 follows_clients: shape.follows_clients,
                 has_short_grace: shape.has_short_grace && shape.settings.iter().all(|(_, key, _)| *key != "stop_grace"),
                 child: None,
@@ -512,10 +515,11 @@ impl Daemon {
     pub(crate) fn start_with(&mut self, arguments: &[&str]) {
         assert!(self.child.is_none(), "node {} runs", self.id);
         let mut command = self.binary.as_deref().map_or_else(quorate, isolated);
-        if let Some(limit) = self.open_files_max {
+        let limit = self.open_files_max.map(|limit| format!("ulimit -n {limit}"));
+        if let Some(setup) = limit.or(self.umask.map(|umask| format!("umask {umask}"))) {
             let binary = command.get_program().to_owned();
             command = isolated(Path::new("/bin/sh"));
-            command.args(["-c", &format!("ulimit -n {limit} && exec \"$0\" \"$@\"")]).arg(binary);
+            command.args(["-c", &format!("{setup} && exec \"$0\" \"$@\"")]).arg(binary);
         }
         // Not in the file, because released builds refuse keys that they do not know.
         if self.binary.as_deref().is_none_or(|binary| binary.ends_with("order_book")) {
