@@ -93,7 +93,8 @@ impl<V: FnMut(ChangeId, &Change<'_>)> Scan<'_, V> {
         }
         let seen = if after > start { after.rest - start.rest } else { 0 };
         let mut number = 0;
-        group.visit_writes_while(entry, |write| self.visit_write(entry, write, seen, &mut number));
+        let mut ids = (0..).map_while(|earlier_count| group.journal().generated_id(entry.id().index, earlier_count));
+        group.visit_writes_while(entry, |write| self.visit_write((entry, &mut ids), write, seen, &mut number));
         if let Some(effect) = effect {
             let command = Command::decode(entry.body()).expect("entries hold checked commands").executed();
             let change = Change { event: effect.event(), key: Some(command.key), details: effect.details(&command) };
@@ -107,15 +108,30 @@ impl<V: FnMut(ChangeId, &Change<'_>)> Scan<'_, V> {
     }
 
     /// Returns whether the scan goes on. The reader has the first `seen` changes of the entry. A large entry takes many pages, so
-    /// those are only counted where possible.
-    fn visit_write(&mut self, entry: &Entry<'_>, write: &Command<'_>, seen: u64, number: &mut u64) -> bool {
+    /// those are only counted where possible. `ids` are the stream ids that this write and the later ones have generated.
+    fn visit_write(
+        &mut self,
+        (entry, ids): (&Entry<'_>, &mut impl Iterator<Item = [u64; 2]>),
+        write: &Command<'_>,
+        seen: u64,
+        number: &mut u64,
+    ) -> bool {
+        let mut generated = None;
         let parts = split_by_change(write);
         let is_single = parts.is_some() || write.op == Op::Set;
         let mut visit_part = |part: &Command<'_>| {
             if is_single && *number < seen {
                 *number += 1;
             } else {
-                visit_changes(part, |change| self.visit_change(entry, &change, number));
+                visit_changes(part, |mut change| {
+                    if let ("xadd", [("entry", id), ..]) = (change.event, &mut change.details[..])
+                        && id.ends_with(b"*")
+                        && let Some([ms, sequence]) = *generated.get_or_insert_with(|| ids.next())
+                    {
+                        *id = format!("{ms}-{sequence}").into_bytes().into();
+                    }
+                    self.visit_change(entry, &change, number);
+                });
             }
             self.state != State::BrokenOff
         };

@@ -13,7 +13,7 @@ use crate::util::lazy_box::{Empty, LazyBox};
 
 /// 8 KiB per group, from its first deletion on.
 const BUCKETS: usize = 1024;
-/// The capacity that each list of [`Details`] keeps for the next entry: 24 KiB together.
+/// The capacity that each list of [`Details`] keeps for the next entry: 40 KiB together.
 const KEPT_LEN_MAX: usize = 1024;
 
 /// The entry being applied, and the latest deletions.
@@ -35,16 +35,18 @@ pub(crate) struct Details {
     pub(crate) idle_writes: Vec<usize>,
     /// By edit. The *edits* of an entry are the keys of its `DEL`, `HDEL` and collection writes that changed something, from 0.
     pub(crate) side_effects: Vec<(usize, SideEffect)>,
+    /// The ids that its `XADD`s have generated, in order, each as milliseconds and sequence number.
+    pub(crate) generated_ids: Vec<[u64; 2]>,
 }
 
 impl Details {
     pub(crate) fn is_empty(&self) -> bool {
-        self.idle_writes.is_empty() && self.side_effects.is_empty()
+        self.idle_writes.is_empty() && self.side_effects.is_empty() && self.generated_ids.is_empty()
     }
 }
 
 impl Empty for Details {
-    const EMPTY: &'static Self = &Self { idle_writes: Vec::new(), side_effects: Vec::new() };
+    const EMPTY: &'static Self = &Self { idle_writes: Vec::new(), side_effects: Vec::new(), generated_ids: Vec::new() };
 }
 
 /// What a write has done to a key, depending on what that held.
@@ -65,11 +67,13 @@ impl History {
     pub(in crate::machine) fn begin_entry(&mut self, index: LogIndex) {
         self.current = index;
         self.edit_count = 0;
-        if let Some(Details { idle_writes, side_effects }) = self.details.existing_mut() {
+        if let Some(Details { idle_writes, side_effects, generated_ids }) = self.details.existing_mut() {
             idle_writes.clear();
             idle_writes.shrink_to(KEPT_LEN_MAX);
             side_effects.clear();
             side_effects.shrink_to(KEPT_LEN_MAX);
+            generated_ids.clear();
+            generated_ids.shrink_to(KEPT_LEN_MAX);
         }
     }
 
@@ -86,6 +90,10 @@ impl History {
             self.details.side_effects.push((self.edit_count, side_effect));
         }
         self.edit_count += 1;
+    }
+
+    pub(in crate::machine) fn record_generated_id(&mut self, id: [u64; 2]) {
+        self.details.generated_ids.push(id);
     }
 
     pub(in crate::machine) fn record_missing(&mut self, key_count: usize) {

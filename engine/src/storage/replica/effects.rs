@@ -59,6 +59,9 @@ impl Effects {
         if !details.side_effects.is_empty() {
             self.journal.record_side_effects(index, &details.side_effects, log);
         }
+        if !details.generated_ids.is_empty() {
+            self.journal.record_generated_ids(index, &details.generated_ids, log);
+        }
     }
 
     /// Records what the last entry applied did to a state machine or a pending request.

@@ -11,6 +11,8 @@
 //!
 //! Side effects have a limit of the same size, which only those of a single entry can exceed. New ones displace those of the
 //! oldest entries, whose key events are then derived from the command alone.
+//!
+//! The id that an `XADD` has generated is never dropped before its entry. It takes less memory than the command in the log.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -40,6 +42,8 @@ pub(crate) struct Journal {
     last_lost_transition: LogIndex,
     /// By entry and edit, ascending.
     side_effects: VecDeque<(LogIndex, usize, SideEffect)>,
+    /// The stream ids that `XADD` has generated, in the order of the log.
+    generated_ids: VecDeque<(LogIndex, [u64; 2])>,
 }
 
 impl Empty for Journal {
@@ -50,6 +54,7 @@ impl Empty for Journal {
         lost_through: LogIndex(0),
         last_lost_transition: LogIndex(0),
         side_effects: VecDeque::new(),
+        generated_ids: VecDeque::new(),
     };
 }
 
@@ -88,8 +93,33 @@ impl Journal {
         Some(self.side_effects[at].2)
     }
 
+    /// Records the stream ids that the entry applied last has generated.
+    pub(super) fn record_generated_ids(&mut self, index: LogIndex, ids: &[[u64; 2]], log: &Log) {
+        self.drop_generated_ids(log.first());
+        let kept = &mut self.generated_ids;
+        // A ring touches all its capacity, so doubling it would double the resident memory.
+        if kept.capacity() < kept.len() + ids.len() {
+            kept.reserve_exact(ids.len() + kept.len() / 8 + 16);
+        }
+        ids.iter().for_each(|id| kept.push_back((index, *id)));
+    }
+
+    fn drop_generated_ids(&mut self, first: LogIndex) {
+        while self.generated_ids.pop_front_if(|(index, _)| *index < first).is_some() {}
+        if self.generated_ids.capacity() > 2 * self.generated_ids.len() + 32 {
+            self.generated_ids.shrink_to(self.generated_ids.len() * 5 / 4);
+        }
+    }
+
+    /// Returns the stream id that an entry has generated after `earlier_count` others.
+    pub(crate) fn generated_id(&self, index: LogIndex, earlier_count: usize) -> Option<[u64; 2]> {
+        let start = self.generated_ids.partition_point(|(other, _)| *other < index);
+        self.generated_ids.get(start + earlier_count).filter(|(other, _)| *other == index).map(|(_, id)| *id)
+    }
+
     /// Drops the effects of entries that have left the log, and those beyond the limit.
     pub(super) fn trim(&mut self, log: &Log) {
+        self.drop_generated_ids(log.first());
         self.drop_side_effects(log.first());
         let bytes_max = bytes_max(log);
         while let Some((index, effect)) =
