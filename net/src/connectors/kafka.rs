@@ -145,6 +145,7 @@ impl From<KrafkaError> for BrokerError {
             KrafkaError::Auth { message, .. } if !message.contains("TLS handshake") => {
                 fatal("Kafka authentication failed; check KAFKA_USER, KAFKA_PASSWORD and KAFKA_SASL_MECHANISM")
             }
+            KrafkaError::Fenced { .. } => fatal("Kafka no longer accepts this producer's id; restart the export"),
             KrafkaError::Config { message } => {
                 Self::Fatal(format!("cannot set up the Kafka client: {message}; check the KAFKA_* variables"))
             }

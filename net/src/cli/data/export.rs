@@ -1,13 +1,15 @@
 //! `quorate export`: publishes committed changes to a Kafka topic, in order per key and at least once.
 //!
 //! A batch is read from the feed and published; only then do the positions move. They are saved in the cluster, so a
-//! restart repeats at most what came after the last save.
+//! restart reads again what came after the last save, and skips what it finds at the end of the topic.
 
+mod entries;
 mod feed;
 mod positions;
 mod records;
 mod source;
 mod streams;
+mod tail;
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -23,6 +25,7 @@ use crate::cli::endpoint::Door;
 use crate::cli::terminal::{Paint, Stream, Tone, escaped, write_output};
 use crate::cli::{Exit, Failure};
 use crate::connectors::kafka::{Address, BrokerError};
+use entries::Shape;
 use feed::Feed;
 use records::Publisher;
 use source::{Session, Source};
@@ -45,6 +48,9 @@ pub(in crate::cli) struct Arguments {
     /// Start a new export with the current keys instead of the oldest changes. An export with a saved position continues there
     #[arg(long)]
     snapshot: bool,
+    /// Publish each stream entry as one record with all its fields, instead of one record per field
+    #[arg(long)]
+    whole_entries: bool,
     /// Name under which the position is saved [default: the topic and the prefix]
     #[arg(long, value_parser = ingest::source)]
     name: Option<String>,
@@ -62,14 +68,13 @@ pub(in crate::cli) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let name = name.clone().unwrap_or_else(|| format!("{}:{prefix}", address.topic()));
     let mut session = Session::open(endpoint, format!("{KEY_PREFIX}{name}")).map_err(failure)?;
     let source = open_source(&mut session, arguments)?;
-    let publisher = Publisher::connect((address, retry_timeout(*retry_for)), prefix, |available| {
-        session.positions.kafka_partitions(available)
-    })
-    .map_err(failed)?;
+    let publisher =
+        Publisher::connect((address, retry_timeout(*retry_for)), prefix, &mut session.positions).map_err(failed)?;
     session.save().map_err(|failure| failed(failure.into()))?;
     let is_interrupted = stop_flag()?;
     let retry = Retry { retry_timeout: retry_timeout(*retry_for), is_over: &|| is_interrupted.load(Ordering::Relaxed) };
-    let mut export = Export { session, source, publisher, gaps: 0 };
+    let shape = if arguments.whole_entries { Shape::Whole } else { Shape::ByField };
+    let mut export = Export { session, source, publisher, shape, gaps: 0 };
     let result = export.run(&retry);
     let saved = export.session.save().map_err(String::from);
     let (published, gaps, oversized) = (export.publisher.published(), export.gaps, export.publisher.oversized());
@@ -101,16 +106,22 @@ struct Export<'a> {
     session: Session<'a>,
     source: Box<dyn Source>,
     publisher: Publisher,
+    shape: Shape,
     gaps: usize,
 }
 
 impl Export<'_> {
     fn run(&mut self, retry: &Retry<'_>) -> Result<(), String> {
+        // The next run must know where the records of this one begin.
+        self.flush(retry)?;
+        retry.run(|| self.session.save())?;
         let mut saved_at = Instant::now();
         while !(retry.is_over)() {
             let batch = retry.run(|| self.source.read(&mut self.session))?;
-            self.publisher.queue(&batch);
-            retry.run(|| self.publisher.flush(&report))?;
+            let mut open = self.session.positions.open_entries.clone();
+            self.publisher.queue(open.join(&batch, self.shape, |key| self.publisher.is_wanted(key))?);
+            self.flush(retry)?;
+            self.session.positions.open_entries = open;
             let gaps = self.source.advance(&mut self.session, batch);
             gaps.iter().for_each(|gap| report(gap));
             self.gaps += gaps.len();
@@ -119,6 +130,13 @@ impl Export<'_> {
                 saved_at = Instant::now();
             }
         }
+        self.publisher.end_watch();
+        self.flush(retry)
+    }
+
+    fn flush(&mut self, retry: &Retry<'_>) -> Result<(), String> {
+        retry.run(|| self.publisher.flush(&report))?;
+        self.session.set_topic(self.publisher.position());
         Ok(())
     }
 }

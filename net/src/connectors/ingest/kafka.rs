@@ -4,6 +4,9 @@
 //! involved. Each leading broker gets a consumer, so that one broker's long poll or outage delays no other. Consumers retry
 //! silently, so between polls the reader lists the offsets to learn of outages, retention and truncation.
 //!
+//! A broker fills a fetch partition by partition, up to a total size, and promises a batch only to the first that has any. So a
+//! partition counts as unreadable only if it gets nothing while those that do get records are paused.
+//!
 //! # Bounds
 //! [`UNACKNOWLEDGED_MAX`] records beyond the checkpoints, and one fetch per broker.
 
@@ -29,7 +32,7 @@ use super::rows::{Delivery, Mapper};
 use super::{Event, Link, Setup, spawn_reader};
 use crate::connectors::blocking::block_on;
 use crate::connectors::kafka::{self, Address, BrokerError, Layout, Topic};
-use cursor::{Cursor, Poll, Step};
+use cursor::{Cursor, Poll, Stamp, Step};
 
 /// Connects and starts the thread that reads the topic.
 pub(super) fn open(mut setup: Setup<'_>, address: &Address, retry_for: Duration) -> Result<Link, String> {
@@ -73,7 +76,7 @@ fn check_topic_id(marks: &mut Marks<'_>, feed: &str, id: [u8; 16]) -> Result<(),
     match marks.read(&mark)? {
         None => marks.raise(&mark, number).map(drop),
         Some(stored) if stored == number => Ok(()),
-        Some(_) => Err(RECREATED.to_owned()),
+        Some(_) => Err(recreated()),
     }
 }
 
@@ -124,7 +127,7 @@ impl Reader {
         loop {
             let layout = topic.layout().await?;
             if layout.id.zip(self.topic_id).is_some_and(|(id, known)| id != known) {
-                return Err(BrokerError::Fatal(RECREATED.to_owned()));
+                return Err(BrokerError::Fatal(recreated()));
             }
             let led = self.partitions_by_leader(&layout);
             self.report();
@@ -160,21 +163,62 @@ impl Reader {
         let consumer = topic.consumer().await?;
         loop {
             self.check_offsets(topic, &consumer, partitions).await?;
+            self.poll_starved(topic, &consumer, partitions).await?;
             let (checked_at, mut polls) = (Instant::now(), 0);
             // Counting polls keeps a slow writer from looking like a partition that delivers nothing.
             while polls < POLLS_PER_CHECK_MIN || checked_at.elapsed() < CHECK_INTERVAL {
-                while self.unacknowledged.upgrade().is_none_or(|it| it.load(Ordering::Relaxed) >= UNACKNOWLEDGED_MAX) {
-                    sleep(IDLE_PAUSE).await;
-                }
+                self.poll(topic, &consumer, partitions).await?;
                 polls += 1;
-                // An offset is out of range or a batch is corrupt, which the checks report. Other partitions go on.
-                let Ok(records) = consumer.poll(POLL_TIMEOUT).await else {
-                    sleep(RETRY_AFTER).await;
-                    continue;
-                };
-                self.pass_on(topic, &consumer, records).await?;
             }
         }
+    }
+
+    /// Gives the partitions that have not advanced since the last check a fetch of their own.
+    async fn poll_starved(&self, topic: &Topic, consumer: &Consumer, partitions: &[i32]) -> Result<(), BrokerError> {
+        let is_starved = |partition: &i32| self.with_cursor(*partition, |cursor| cursor.is_starved());
+        let (starved, others): (Vec<i32>, Vec<i32>) = partitions.iter().copied().partition(is_starved);
+        if starved.is_empty() {
+            return Ok(());
+        }
+        consumer.pause(topic.name(), &others).await;
+        self.poll(topic, consumer, &starved).await?;
+        consumer.resume(topic.name(), &others).await;
+        if starved.iter().all(is_starved) {
+            starved.iter().for_each(|partition| self.with_cursor(*partition, Cursor::record_empty_fetch));
+        }
+        Ok(())
+    }
+
+    /// `partitions` are those that are not paused, in ascending order.
+    async fn poll(&self, topic: &Topic, consumer: &Consumer, partitions: &[i32]) -> Result<(), BrokerError> {
+        while self.unacknowledged.upgrade().is_none_or(|it| it.load(Ordering::Relaxed) >= UNACKNOWLEDGED_MAX) {
+            sleep(IDLE_PAUSE).await;
+        }
+        // An offset is out of range or a batch is corrupt, which the checks report. Other partitions go on.
+        let Ok(records) = consumer.poll(POLL_TIMEOUT).await else {
+            sleep(RETRY_AFTER).await;
+            return Ok(());
+        };
+        let is_empty = records.is_empty();
+        for (count, record) in (1_usize..).zip(records) {
+            self.pass_record(record)?;
+            if count.is_multiple_of(RECORDS_PER_REPORT) {
+                self.report();
+            }
+        }
+        let unsigned = |offset: i64| offset.max(0).cast_unsigned();
+        for (key, lag) in consumer.lag().await {
+            let is_polled = partitions.binary_search(&key.partition).is_ok();
+            let Some(position) = lag.position.map(unsigned).filter(|_| is_polled) else { continue };
+            let poll = Poll { position, end: lag.last_stable_offset.map(unsigned), is_empty };
+            match self.with_cursor(key.partition, |cursor| cursor.record_poll(poll))? {
+                Some(Step::Seek(offset)) => consumer.seek(topic.name(), key.partition, offset.cast_signed()).await?,
+                Some(Step::Skip(position)) => self.send(Event::Vacant(position)),
+                None => {}
+            }
+        }
+        self.report();
+        Ok(())
     }
 
     /// Compares the cursors with the leader's offsets, and positions the consumer where needed.
@@ -212,37 +256,10 @@ impl Reader {
         Ok(())
     }
 
-    async fn pass_on(
-        &self,
-        topic: &Topic,
-        consumer: &Consumer,
-        records: Vec<ConsumerRecord>,
-    ) -> Result<(), BrokerError> {
-        let is_empty = records.is_empty();
-        for (count, record) in (1_usize..).zip(records) {
-            self.pass_record(record)?;
-            if count.is_multiple_of(RECORDS_PER_REPORT) {
-                self.report();
-            }
-        }
-        let unsigned = |offset: i64| offset.max(0).cast_unsigned();
-        for (key, lag) in consumer.lag().await {
-            let Some(position) = lag.position.map(unsigned) else { continue };
-            let poll = Poll { position, end: lag.last_stable_offset.map(unsigned), is_empty };
-            match self.with_cursor(key.partition, |cursor| cursor.record_poll(poll))? {
-                Some(Step::Seek(offset)) => consumer.seek(topic.name(), key.partition, offset.cast_signed()).await?,
-                Some(Step::Skip(position)) => self.send(Event::Vacant(position)),
-                None => {}
-            }
-        }
-        self.report();
-        Ok(())
-    }
-
     fn pass_record(&self, record: ConsumerRecord) -> Result<(), BrokerError> {
         let (partition, offset) = (record.partition, record.offset.cast_unsigned());
-        let time_ns = record.timestamp.checked_mul(1_000_000).map_or(u64::MAX, |ns| ns.max(0).cast_unsigned());
-        let Some(position) = self.with_cursor(partition, |cursor| cursor.record_fetched(offset, time_ns))? else {
+        let stamp = Stamp::of(&record);
+        let Some(position) = self.with_cursor(partition, |cursor| cursor.record_fetched(offset, stamp))? else {
             return Ok(());
         };
         let label = format!("partition {partition} offset {offset}");
@@ -283,8 +300,14 @@ impl Reader {
     }
 }
 
-const RECREATED: &str = "the Kafka topic was deleted and recreated, so the stored offsets are out of range and new records \
-                         would be dropped as duplicates; read it from the start with a new --source";
+fn recreated() -> String {
+    format!(
+        "the Kafka topic was deleted and recreated, or is in another cluster, so the stored offsets are out of range; {CANNOT_TELL}"
+    )
+}
+
+const CANNOT_TELL: &str = "ingest cannot tell which of its records are new; a new --source would apply all of them, and so \
+                           repeat any that were applied before";
 const UNACKNOWLEDGED_MAX: usize = 1 << 16;
 /// One poll can return minutes of work for the writer, which shows the lag meanwhile.
 const RECORDS_PER_REPORT: usize = 256;

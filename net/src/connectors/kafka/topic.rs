@@ -1,17 +1,18 @@
 //! What the brokers know about a topic: its id, leaders and offsets.
 
 use std::ops::Range;
+use std::time::{Duration, Instant};
 
-use krafka::Kafka;
 use krafka::consumer::{AutoOffsetReset, Consumer, ConsumerBuilder, IsolationLevel};
 use krafka::producer::ProducerBuilder;
+use krafka::{ConsumerRecord, Kafka};
 
-use super::BrokerError;
+use super::{BrokerError, RETRY_AFTER};
 
 pub(crate) struct Topic {
     kafka: Kafka,
     name: String,
-    /// Fetches nothing. Its offsets include open transactions.
+    /// Its offsets and records include open transactions.
     probe: Consumer,
 }
 
@@ -39,8 +40,7 @@ impl Topic {
 
     /// Returns a consumer of committed records that has no partitions yet. Each poll returns whole batches.
     pub(crate) async fn consumer(&self) -> Result<Consumer, BrokerError> {
-        let builder = consumer(&self.kafka).isolation_level(IsolationLevel::ReadCommitted);
-        Ok(builder.max_poll_records(-1).fetch_max_bytes(FETCH_BYTES).build().await?)
+        Ok(consumer(&self.kafka).isolation_level(IsolationLevel::ReadCommitted).build().await?)
     }
 
     pub(crate) fn producer(&self) -> ProducerBuilder {
@@ -80,6 +80,42 @@ impl Topic {
     pub(crate) async fn high_watermark(&self, partition: i32) -> Result<u64, BrokerError> {
         Ok(self.probe.fetch_watermarks(&self.name, partition).await?.1.max(0).cast_unsigned())
     }
+
+    /// As [`Topic::offsets`], including open transactions.
+    pub(crate) async fn watermarks(&self, partitions: &[i32]) -> Vec<Result<Range<u64>, BrokerError>> {
+        self.offsets(&self.probe, partitions).await
+    }
+
+    /// Returns the records at `offsets` and perhaps later ones, or why another attempt would not get them either.
+    pub(crate) async fn read(
+        &self,
+        partition: i32,
+        offsets: Range<u64>,
+    ) -> Result<Result<Vec<ConsumerRecord>, &'static str>, BrokerError> {
+        let (mut next, end) = (offsets.start.cast_signed(), offsets.end.cast_signed());
+        self.probe.assign(&self.name, vec![partition]).await?;
+        self.probe.seek(&self.name, partition, next).await?;
+        let (mut records, mut bytes, mut moved_at) = (Vec::new(), 0, Instant::now());
+        while next < end {
+            if bytes > READ_BYTES_MAX {
+                return Ok(Err("it has over 64 MiB to compare"));
+            } else if moved_at.elapsed() >= READ_TIMEOUT {
+                // The library hides why a fetch fails. If the leader is away, this fails too.
+                self.high_watermark(partition).await?;
+                return Ok(Err("its leader delivers nothing; check that this user may read the topic"));
+            }
+            let Ok(polled) = self.probe.poll(RETRY_AFTER).await else {
+                tokio::time::sleep(RETRY_AFTER).await;
+                continue;
+            };
+            bytes += polled.iter().flat_map(|it| it.key.iter().chain(&it.value)).map(|it| it.len()).sum::<usize>();
+            records.extend(polled);
+            if let Some(position) = self.probe.position(&self.name, partition).await.filter(|it| *it > next) {
+                (next, moved_at) = (position, Instant::now());
+            }
+        }
+        Ok(Ok(records))
+    }
 }
 
 fn consumer(kafka: &Kafka) -> ConsumerBuilder {
@@ -87,6 +123,8 @@ fn consumer(kafka: &Kafka) -> ConsumerBuilder {
         .consumer_without_group()
         .enable_auto_commit(false)
         .auto_offset_reset(AutoOffsetReset::None)
+        .max_poll_records(-1)
+        .fetch_max_bytes(FETCH_BYTES)
         .metrics_push(false)
 }
 
@@ -100,6 +138,8 @@ fn missing() -> BrokerError {
 
 /// Per broker, before decompression. A larger batch is still fetched.
 const FETCH_BYTES: i32 = 8 << 20;
+const READ_BYTES_MAX: usize = 64 << 20;
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The protocol's timestamps for the two ends of a partition.
 const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;

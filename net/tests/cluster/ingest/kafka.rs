@@ -4,6 +4,8 @@
 mod export;
 mod faults;
 mod gateway;
+mod relay;
+mod restarts;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -3,11 +3,15 @@
 //! A group that is split or merged hands its keys to groups with higher ids in the same partition. To keep the order of each key,
 //! such a group is read only once no retired group with a lower id is left unfinished in its partition.
 
+use std::ops::Range;
+
 use quorate_engine::changes::ChangeId;
 use quorate_engine::feed::Cursor;
 use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::GroupId;
 use serde::{Deserialize, Serialize};
+
+use super::entries::OpenEntries;
 
 /// The id before the first change of a stream.
 const START: &str = "0";
@@ -21,6 +25,10 @@ pub(super) struct Positions {
     cursor: Option<String>,
     /// Fixed at the first start, so that no key changes its Kafka partition.
     kafka_partitions: Option<usize>,
+    #[serde(default)]
+    pub(super) topic: TopicPosition,
+    #[serde(default)]
+    pub(super) open_entries: OpenEntries,
     #[serde(skip)]
     partitions: u32,
     /// The highest group that any map has shown, by partition.
@@ -30,6 +38,14 @@ pub(super) struct Positions {
     retired: FlatSet<u32>,
     #[serde(skip)]
     unread: FlatSet<u32>,
+}
+
+/// The topic as it was when the changes up to the cursor had been published. Older releases did not save it.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct TopicPosition {
+    pub(super) id: Option<[u8; 16]>,
+    /// By partition: from the first offset that may hold a change beyond the cursor, to the end of the partition.
+    pub(super) offsets: Vec<Range<u64>>,
 }
 
 impl Positions {

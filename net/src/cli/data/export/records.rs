@@ -3,22 +3,32 @@
 //! A key's partition is its slot modulo the number of partitions when the export first ran. One batch per partition is in flight,
 //! which keeps the order. An event without a key goes to every partition, under a key for its group, which a compacted topic needs.
 //!
+//! A run has one idempotent producer, so Kafka drops a request that is repeated or comes late. What the producer cannot know, the
+//! partition's [tail](super::tail) tells.
+//!
 //! A batch that the topic refuses as too large is sent again in halves. A single record is replaced by a notice.
 
 use std::collections::VecDeque;
+use std::ops::Range;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use krafka::error::ErrorCode;
-use krafka::producer::{Producer, RecordMetadata};
-use krafka::{KrafkaError, Record};
+use krafka::producer::{DeliveryHandle, Producer, RecordMetadata};
+use krafka::{ConsumerRecord, KrafkaError, Record};
 use quorate_engine::slots::slot_of;
 use serde_json::{Map, Value};
 use tokio::runtime::Runtime;
+use tokio::time::timeout;
 
 use super::KEY_PREFIX;
+use super::entries::FIELDS;
+use super::positions::{Positions, TopicPosition};
 use super::source::Change;
+use super::tail::{Tail, key_of, overtaken};
+use crate::cli::data::replay_options::warn;
 use crate::connectors::blocking::block_on;
 use crate::connectors::feed::error::shown;
 use crate::connectors::kafka::{self, Address, BrokerError, REQUEST_TIMEOUT, Topic};
@@ -33,15 +43,25 @@ const RECORD_BYTES_MAX: usize = 64 << 20;
 /// Longer than it takes to queue a batch, which is then flushed.
 const LINGER: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-const RECREATED: &str = "the Kafka topic was deleted and recreated, or truncated; export to it under a new --name";
+/// The library repeats a batch under its sequence number for this long. It then moves to a new epoch, which fences the batch.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long after a restart a delayed request of the last run is looked for.
+const WATCH_TIME: Duration = Duration::from_secs(300);
+const RECREATED: &str = "the Kafka topic was deleted and recreated, truncated, or is in another cluster, so it lacks changes \
+                         that were exported; to send the current keys, export with --snapshot under a new --name";
 
 pub(super) struct Publisher {
     /// `None` after a failure.
-    connection: Option<(Topic, Producer)>,
-    runtime: Runtime,
+    topic: Option<Topic>,
+    /// Outlives failures, because Kafka would not order the requests of two.
+    producer: Option<Producer>,
+    runtime: Rc<Runtime>,
     address: Address,
     topic_id: Option<[u8; 16]>,
-    checked_at: Instant,
+    /// `None` asks for a check at once.
+    checked_at: Option<Instant>,
+    watch_until: Option<Instant>,
+    can_read: bool,
     prefix: Vec<u8>,
     /// By partition.
     queues: Vec<Queue>,
@@ -50,27 +70,28 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    /// `width` chooses how many of the topic's partitions are used.
     pub(super) fn connect(
         (address, retry_for): (Address, Duration),
         prefix: &str,
-        width: impl FnOnce(usize) -> usize,
+        positions: &mut Positions,
     ) -> Result<Self, String> {
-        let runtime = kafka::runtime()?;
+        let runtime = Rc::new(kafka::runtime()?);
         let (topic, layout) = block_on(&runtime, address.open(retry_for))?;
-        let (topic, producer) = block_on(&runtime, with_producer(topic))?;
-        let width = width(layout.leaders.len());
+        let (width, saved) = (positions.kafka_partitions(layout.leaders.len()), &positions.topic);
         if layout.leaders.len() < width {
             return Err(RECREATED.to_owned());
         }
         Ok(Self {
-            connection: Some((topic, producer)),
+            topic: Some(topic),
+            producer: None,
             runtime,
             address,
-            topic_id: layout.id,
-            checked_at: Instant::now(),
+            topic_id: saved.id.or(layout.id),
+            checked_at: None,
+            watch_until: (!saved.offsets.is_empty()).then(|| Instant::now() + WATCH_TIME),
+            can_read: true,
             prefix: prefix.into(),
-            queues: (0..).take(width).map(Queue::new).collect(),
+            queues: (0..).zip(0..width).map(|(partition, at)| Queue::new(partition, saved.offsets.get(at))).collect(),
             queued: 0,
             published: 0,
         })
@@ -85,73 +106,163 @@ impl Publisher {
         self.queues.iter().map(|queue| queue.oversized).sum()
     }
 
-    pub(super) fn queue(&mut self, changes: &[Change]) {
-        for change in changes.iter().filter(|change| change.field("event") != Some(b"cutover")) {
-            let key = change.field("key");
-            if key.is_some_and(|key| !key.starts_with(&self.prefix) || key.starts_with(KEY_PREFIX.as_bytes())) {
-                continue;
-            }
-            let entry = Entry::new(self.address.topic(), change.clone());
-            match key.map(|key| usize::from(slot_of(key).0) % self.queues.len()) {
-                Some(partition) => self.queues[partition].entries.push_back(entry),
-                None => self.queues.iter_mut().for_each(|queue| queue.entries.push_back(entry.clone())),
+    /// Describes the topic after a flush.
+    pub(super) fn position(&self) -> TopicPosition {
+        let offsets = |queue: &Queue| queue.tail.first_offset().unwrap_or(queue.end)..queue.end;
+        TopicPosition { id: self.topic_id, offsets: self.queues.iter().map(offsets).collect() }
+    }
+
+    pub(super) fn is_wanted(&self, key: &[u8]) -> bool {
+        key.starts_with(&self.prefix) && !key.starts_with(KEY_PREFIX.as_bytes())
+    }
+
+    pub(super) fn queue(&mut self, changes: Vec<Change>) {
+        for change in changes {
+            let partition = change.field("key").map(|key| usize::from(slot_of(key).0) % self.queues.len());
+            let entry = Entry::new(self.address.topic(), change);
+            match partition {
+                Some(partition) => self.queues[partition].push(entry),
+                None => self.queues.iter_mut().for_each(|queue| queue.push(entry.clone())),
             }
             self.queued += 1;
         }
     }
 
+    /// Makes the next flush look for a delayed request, if one is still expected.
+    pub(super) fn end_watch(&mut self) {
+        if self.is_watching() {
+            self.checked_at = None;
+        }
+    }
+
     /// Publishes all that is queued, and reports each oversized change. After an error the rest stays queued.
     pub(super) fn flush(&mut self, report: &dyn Fn(&str)) -> Result<(), BrokerError> {
-        let is_due = self.connection.is_none() || self.checked_at.elapsed() >= CHECK_INTERVAL;
-        let (topic, producer) =
-            self.connection.take().map_or_else(|| block_on(&self.runtime, connect(&self.address)), Ok)?;
-        if is_due {
-            let layout = block_on(&self.runtime, topic.layout())?;
-            let is_same = layout.id.zip(self.topic_id).map(|(id, known)| id == known);
-            match (is_same, layout.leaders.len() < self.queues.len()) {
-                (Some(false), _) | (None, true) => return Err(BrokerError::Fatal(RECREATED.to_owned())),
-                // A topic never loses partitions, so this broker is behind.
-                (Some(true), true) => return Err(BrokerError::Transient("Kafka lists too few partitions".to_owned())),
-                (_, false) => {}
+        block_on(&Rc::clone(&self.runtime), async {
+            let topic = match self.topic.take() {
+                Some(topic) => topic,
+                None => {
+                    self.checked_at = None;
+                    self.address.connect().await?
+                }
+            };
+            if self.checked_at.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL) {
+                self.check_layout(&topic).await?;
+                self.check_offsets(&topic).await?;
+                self.checked_at = Some(Instant::now());
             }
-            self.checked_at = Instant::now();
+            let producer = match &mut self.producer {
+                Some(producer) => producer,
+                none => none.insert(producer(&topic).await?),
+            };
+            while self.queues.iter().any(|queue| !queue.entries.is_empty()) {
+                send_batches(&mut self.queues, producer, report).await?;
+            }
+            (self.topic, self.published) = (Some(topic), self.queued - self.oversized());
+            Ok(())
+        })
+    }
+
+    fn is_watching(&self) -> bool {
+        self.can_read && self.watch_until.is_some_and(|until| Instant::now() < until)
+    }
+
+    async fn check_layout(&mut self, topic: &Topic) -> Result<(), BrokerError> {
+        let layout = topic.layout().await?;
+        let is_same = layout.id.zip(self.topic_id).map(|(id, known)| id == known);
+        match (is_same, layout.leaders.len() < self.queues.len()) {
+            (Some(false), _) | (None, true) => Err(BrokerError::Fatal(RECREATED.to_owned())),
+            // A topic never loses partitions, so this broker is behind.
+            (Some(true), true) => Err(BrokerError::Transient("Kafka lists too few partitions".to_owned())),
+            (_, false) => Ok(()),
         }
-        while self.queues.iter().any(|queue| !queue.entries.is_empty()) {
-            block_on(&self.runtime, send_batches(&mut self.queues, &producer, report))?;
+    }
+
+    /// Compares the end of each partition with the acknowledgements, and reads the records that those do not explain.
+    async fn check_offsets(&mut self, topic: &Topic) -> Result<(), BrokerError> {
+        let partitions: Vec<i32> = self.queues.iter().map(|queue| queue.partition).collect();
+        for (at, listed) in topic.watermarks(&partitions).await.into_iter().enumerate() {
+            let (is_watching, queue) = (self.is_watching(), &mut self.queues[at]);
+            queue.tail.expire();
+            let mut listed = match listed {
+                _ if !queue.sent.is_empty() => continue,
+                Err(BrokerError::Transient(_)) if queue.doubt_from.is_none() => continue,
+                listed => listed?,
+            };
+            // Tansu lists an end within the last batch.
+            if listed.end < queue.end {
+                let last = listed.end.saturating_sub(1).max(listed.start)..listed.end;
+                listed.end = listed.end.max(end_of(&topic.read(queue.partition, last).await?.unwrap_or_default()));
+            }
+            // A new leader lists no offsets until it has committed all that the last one did.
+            if listed.end < queue.end {
+                return Err(BrokerError::Fatal(RECREATED.to_owned()));
+            }
+            let unexplained = queue.doubt_from.unwrap_or(queue.end);
+            let first = if is_watching { queue.watched_from.min(unexplained) } else { unexplained }.max(listed.start);
+            let is_due = (unexplained < listed.end || queue.has_hole) && (is_watching || queue.doubt_from.is_some());
+            if is_due && self.can_read && first < listed.end {
+                match topic.read(queue.partition, first..listed.end).await? {
+                    Ok(mut records) => {
+                        listed.end = listed.end.max(end_of(&records));
+                        records.retain(|it| {
+                            key_of(it).starts_with(&self.prefix) || key_of(it).starts_with(KEY_PREFIX.as_bytes())
+                        });
+                        queue.record_tail(&records, unexplained);
+                    }
+                    Err(why) => {
+                        self.can_read = false;
+                        warn([format!(
+                            "changes may be repeated in the topic, because Kafka partition {} cannot be read back: {why}",
+                            queue.partition
+                        )]);
+                    }
+                }
+            }
+            (queue.end, queue.doubt_from, queue.has_hole) = (listed.end, None, false);
         }
-        (self.connection, self.published) = (Some((topic, producer)), self.queued - self.oversized());
         Ok(())
     }
 }
 
-async fn connect(address: &Address) -> Result<(Topic, Producer), BrokerError> {
-    with_producer(address.connect().await?).await
+fn end_of(records: &[ConsumerRecord]) -> u64 {
+    records.last().map_or(0, |record| record.offset.cast_unsigned() + 1)
 }
 
-async fn with_producer(topic: Topic) -> Result<(Topic, Producer), BrokerError> {
-    // Idempotence needs a further permission on older brokers, and a restart repeats records anyway.
-    let builder = topic.producer().idempotent(false).batch_size(4 * BATCH_BYTES).buffer_memory(2 * RECORD_BYTES_MAX);
-    let producer = builder.linger(LINGER).delivery_timeout(LINGER + REQUEST_TIMEOUT).max_block(REQUEST_TIMEOUT).build();
-    Ok((topic, producer.await?))
+async fn producer(topic: &Topic) -> Result<Producer, BrokerError> {
+    let builder = || {
+        let builder = topic.producer().batch_size(4 * BATCH_BYTES).buffer_memory(2 * RECORD_BYTES_MAX);
+        builder.linger(LINGER).max_block(REQUEST_TIMEOUT)
+    };
+    match timeout(REQUEST_TIMEOUT, builder().delivery_timeout(DELIVERY_TIMEOUT).build()).await {
+        Ok(Err(error @ (KrafkaError::Broker { .. } | KrafkaError::Protocol { .. }))) if !error.is_retriable() => {
+            warn(["Kafka refuses an idempotent producer, so a delayed request can put an old change last; before Kafka 2.8, \
+                   grant this user IdempotentWrite"
+                .to_owned()]);
+            Ok(builder().idempotent(false).delivery_timeout(LINGER + REQUEST_TIMEOUT).build().await?)
+        }
+        Ok(built) => Ok(built?),
+        Err(_) => Err(BrokerError::Transient("Kafka has not assigned a producer id".to_owned())),
+    }
 }
 
-/// Sends the next batch of each partition.
+/// Sends the next batch of each partition, unless an earlier call has left one in flight.
 async fn send_batches(queues: &mut [Queue], producer: &Producer, report: &dyn Fn(&str)) -> Result<(), BrokerError> {
-    let mut batches = Vec::new();
-    for queue in queues.iter_mut() {
+    for queue in queues.iter_mut().filter(|queue| queue.sent.is_empty()) {
         if queue.entries.front().is_some_and(|entry| entry.bytes() > RECORD_BYTES_MAX) {
             queue.replace_first(report)?;
         }
-        let mut deliveries = Vec::new();
-        for entry in queue.batch() {
-            deliveries.push(producer.enqueue(entry.record.clone().partition(queue.partition)).await?);
+        for record in queue.batch().map(|entry| entry.record.clone()).collect::<Vec<_>>() {
+            queue.sent.push(producer.enqueue(record.partition(queue.partition)).await?);
         }
-        batches.push(deliveries);
     }
-    producer.flush().await?;
+    timeout(LINGER + REQUEST_TIMEOUT, producer.flush()).await.map_err(|_| {
+        BrokerError::Transient(
+            "Kafka does not acknowledge records; check its brokers and the topic's replicas".to_owned(),
+        )
+    })??;
     let mut result = Ok(());
-    for (queue, deliveries) in queues.iter_mut().zip(batches) {
-        let outcomes = futures_util::future::join_all(deliveries).await;
+    for queue in queues {
+        let outcomes = futures_util::future::join_all(std::mem::take(&mut queue.sent)).await;
         result = result.and(queue.record_outcomes(outcomes, report));
     }
     result
@@ -160,15 +271,57 @@ async fn send_batches(queues: &mut [Queue], producer: &Producer, report: &dyn Fn
 struct Queue {
     partition: i32,
     entries: VecDeque<Entry>,
+    /// For the first entries, which the producer has.
+    sent: Vec<DeliveryHandle>,
     batch_bytes: usize,
-    /// Of the last record that was published.
-    offset: Option<i64>,
+    /// The partition has had every offset below this.
+    end: u64,
+    /// From this offset on, the partition may have records that were not acknowledged. Nothing is sent before a check.
+    doubt_from: Option<u64>,
+    /// Whether acknowledgements have skipped an offset since the last check.
+    has_hole: bool,
+    /// Where the records begin that a delayed request of the last run can repeat.
+    watched_from: u64,
+    tail: Tail,
     oversized: u64,
 }
 
 impl Queue {
-    fn new(partition: i32) -> Self {
-        Self { partition, entries: VecDeque::new(), batch_bytes: BATCH_BYTES, offset: None, oversized: 0 }
+    fn new(partition: i32, saved: Option<&Range<u64>>) -> Self {
+        // Without saved offsets, nothing in the partition is known to be ours.
+        let (start, end) = saved.map_or((u64::MAX, 0), |saved| (saved.start, saved.end));
+        Self {
+            partition,
+            entries: VecDeque::new(),
+            sent: Vec::new(),
+            batch_bytes: BATCH_BYTES,
+            end,
+            doubt_from: Some(start),
+            has_hole: false,
+            watched_from: start,
+            tail: Tail::default(),
+            oversized: 0,
+        }
+    }
+
+    fn push(&mut self, entry: Entry) {
+        if !self.tail.take(entry.change.field("key"), entry.record.value.as_deref().unwrap_or_default()) {
+            self.entries.push_back(entry);
+        }
+    }
+
+    /// Takes the last records of the partition. Those from `unexplained` on were not acknowledged to this run.
+    fn record_tail(&mut self, records: &[ConsumerRecord], unexplained: u64) {
+        self.tail.extend(unexplained, records.iter().filter(|record| record.offset.cast_unsigned() >= unexplained));
+        let repeated: VecDeque<Entry> = overtaken(records).into_iter().map(Entry::repeat).collect();
+        if !repeated.is_empty() {
+            warn([format!(
+                "Kafka partition {} has old changes behind newer ones, as after a delayed request; repeating {} newer ones",
+                self.partition,
+                repeated.len()
+            )]);
+        }
+        std::mem::replace(&mut self.entries, repeated).into_iter().for_each(|entry| self.push(entry));
     }
 
     /// Returns the first entry, and those that fit behind it.
@@ -190,10 +343,15 @@ impl Queue {
         let (is_single, bytes) = (outcomes.len() == 1, self.batch().map(Entry::bytes).sum::<usize>());
         for outcome in outcomes {
             match outcome {
-                Ok(RecordMetadata { offset, .. }) if self.offset.replace(offset) >= Some(offset) => {
-                    return Err(BrokerError::Fatal(RECREATED.to_owned()));
+                Ok(RecordMetadata { offset, .. }) => {
+                    // A broker may acknowledge a duplicate without an offset.
+                    let offset = u64::try_from(offset).unwrap_or(self.end);
+                    if offset < self.end {
+                        return Err(BrokerError::Fatal(RECREATED.to_owned()));
+                    }
+                    (self.has_hole, self.end) = (self.has_hole || offset > self.end, offset + 1);
+                    self.entries.pop_front();
                 }
-                Ok(_) => _ = self.entries.pop_front(),
                 Err(KrafkaError::Broker {
                     code: ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge, ..
                 }) => {
@@ -203,7 +361,10 @@ impl Queue {
                     self.batch_bytes = bytes / 2;
                     break;
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => {
+                    self.doubt_from = Some(self.end);
+                    return Err(error.into());
+                }
             }
         }
         Ok(())
@@ -228,7 +389,8 @@ impl Queue {
             ));
             let event = notice.field("event").unwrap_or_default().to_vec();
             let fields = [("event", OVERSIZED.to_vec()), ("change", event), ("key", key)];
-            notice.fields = fields.map(|(name, value)| (name.to_owned(), value)).into();
+            let stream_id = notice.field(FIELDS).and(notice.field("entry")).map(|id| ("entry", id.to_vec()));
+            notice.fields = fields.into_iter().chain(stream_id).map(|(name, value)| (name.to_owned(), value)).collect();
             self.oversized += 1;
         }
         *entry = Entry::new(&entry.record.topic, notice);
@@ -250,6 +412,12 @@ impl Entry {
         Self { record: Record::new(topic, json(&change)).key(key), change }
     }
 
+    fn repeat(record: &ConsumerRecord) -> Self {
+        let (key, value) = (key_of(record).to_vec(), record.value.clone().unwrap_or_default());
+        let record = Record::new(&*record.topic, value).key(key.clone());
+        Self { record, change: Change { group: 0, id: None, fields: vec![("key".to_owned(), key)] } }
+    }
+
     fn bytes(&self) -> usize {
         RECORD_OVERHEAD_BYTES + self.record.key.iter().chain(&self.record.value).map(|it| it.len()).sum::<usize>()
     }
@@ -259,7 +427,13 @@ fn json(Change { group, id, fields }: &Change) -> Vec<u8> {
     let mut object = Map::new();
     object.insert("group".to_owned(), Value::from(*group));
     object.extend(id.iter().map(|id| ("id".to_owned(), id.as_str().into())));
-    object.extend(fields.iter().map(|(name, bytes)| match str::from_utf8(bytes) {
+    let items = fields.iter().filter(|(name, _)| name == FIELDS).map(|(_, item)| item);
+    match items.clone().map(|item| str::from_utf8(item)).collect::<Result<Vec<_>, _>>() {
+        Ok(texts) if texts.is_empty() => None,
+        Ok(texts) => object.insert(FIELDS.to_owned(), texts.into()),
+        Err(_) => object.insert(format!("{FIELDS}_base64"), items.map(|item| STANDARD.encode(item)).collect()),
+    };
+    object.extend(fields.iter().filter(|(name, _)| name != FIELDS).map(|(name, bytes)| match str::from_utf8(bytes) {
         Ok(text) => (name.clone(), text.into()),
         Err(_) => (format!("{name}_base64"), STANDARD.encode(bytes).into()),
     }));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::positions::Positions;
+use super::positions::{Positions, TopicPosition};
 use crate::cli::cluster::partition::Placement;
 use crate::cli::endpoint::Door;
 use crate::cli::nodes::{Nodes, ask_json};
@@ -53,13 +53,18 @@ impl<'a> Session<'a> {
         self.positions.set_cursor(cursor.to_owned());
     }
 
+    pub(super) fn set_topic(&mut self, topic: TopicPosition) {
+        self.has_unsaved |= self.positions.topic != topic;
+        self.positions.topic = topic;
+    }
+
     /// Notes that the positions have moved over a change. A save is no reason for another one.
     pub(super) fn record_passed(&mut self, change: &Change) {
         self.has_unsaved |= change.field("key") != Some(self.key.as_bytes());
     }
 
     pub(super) fn save(&mut self) -> Result<(), BrokerError> {
-        if self.has_unsaved {
+        if self.has_unsaved && self.positions.open_entries.can_be_saved() {
             let json = serde_json::to_vec(&self.positions).expect("plain data");
             self.nodes.ask_any(|asker| asker.ask(&[b"SET", self.key.as_bytes(), &json]))?;
             self.has_unsaved = false;
@@ -79,6 +84,10 @@ pub(super) struct Change {
 impl Change {
     pub(super) fn field(&self, name: &str) -> Option<&[u8]> {
         self.fields.iter().find(|(known, _)| known == name).map(|(_, value)| &value[..])
+    }
+
+    pub(super) fn number(&self, name: &str) -> Option<usize> {
+        str::from_utf8(self.field(name)?).ok()?.parse().ok()
     }
 }
 

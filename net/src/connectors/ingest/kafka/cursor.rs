@@ -1,24 +1,29 @@
 //! How far one Kafka partition has been read, and whether it still continues from there.
 //!
 //! The sequence of a [`Position`] is the offset of the next record. Reading resumes a little earlier, at a record that was seen
-//! before. If that is newer than all seen so far, the partition has been rewritten. This also gets the whole batch around the
-//! position from brokers like Tansu, which skip a batch when asked for an offset inside it.
+//! before. If its [`Stamp`] is newer than all seen so far, the partition has been rewritten. This also gets the whole batch around
+//! the position from brokers like Tansu, which skip a batch when asked for an offset inside it.
 
 use std::ops::Range;
 
+use krafka::{ConsumerRecord, TimestampType};
+
 use super::super::{Event, Position};
+use super::CANNOT_TELL;
 use crate::connectors::kafka::BrokerError;
 
 pub(super) struct Cursor {
-    /// With the newest timestamp so far.
+    /// Its time encodes the newest [`Stamp`] so far.
     seen: Position,
     /// Whether nothing has been stored yet. Records that were gone before the reader began are not its losses.
     is_new: bool,
     /// The committed offsets that the leader had last.
     offsets: Option<Range<u64>>,
     fetch: Option<Fetch>,
-    /// Checks in a row between which a partition with unread records did not advance.
+    /// Checks since a partition with unread records last advanced.
     idle_checks: u8,
+    /// Fetches since then that had room for it.
+    empty_fetches: u8,
     failure: Option<String>,
 }
 
@@ -32,7 +37,15 @@ struct Fetch {
 impl Cursor {
     pub(super) fn new(partition: i32, stored: Option<Position>) -> Self {
         let seen = stored.unwrap_or(Position { sequence: 0, time_ns: 0, partition: Some(partition) });
-        Self { seen, is_new: stored.is_none(), offsets: None, fetch: None, idle_checks: 0, failure: None }
+        Self {
+            seen,
+            is_new: stored.is_none(),
+            offsets: None,
+            fetch: None,
+            idle_checks: 0,
+            empty_fetches: 0,
+            failure: None,
+        }
     }
 
     /// Starts a partition that was added while the topic was being read.
@@ -56,7 +69,9 @@ impl Cursor {
         self.idle_checks = if has_unread { self.idle_checks.saturating_add(self.is_fetching().into()) } else { 0 };
         self.fetch.take_if(|fetch| fetch.next < start);
         (self.seen.sequence, self.offsets, self.failure) = (first.max(start), Some(offsets), None);
-        if self.idle_checks >= IDLE_CHECKS_MAX {
+        if !self.is_starved() {
+            self.empty_fetches = 0;
+        } else if self.empty_fetches >= EMPTY_FETCHES_MAX {
             let at = self.seen.sequence;
             self.fail(&format!(
                 "its leader delivers no valid batch at offset {at}; check that this user may read the topic, and the \
@@ -76,22 +91,28 @@ impl Cursor {
         })
     }
 
+    /// Notes that a fetch brought nothing, although no other partition took its room.
+    pub(super) fn record_empty_fetch(&mut self) {
+        self.empty_fetches = self.empty_fetches.saturating_add(1);
+    }
+
     /// Returns where the consumer must seek to, if it has no position and the offsets are known.
     pub(super) fn resume(&mut self) -> Option<u64> {
         (self.fetch.is_none() && self.offsets.is_some()).then(|| self.go_back(1))
     }
 
     /// Returns the position behind a record, if the record is to be applied.
-    pub(super) fn record_fetched(&mut self, offset: u64, time_ns: u64) -> Result<Option<Position>, BrokerError> {
+    pub(super) fn record_fetched(&mut self, offset: u64, stamp: Stamp) -> Result<Option<Position>, BrokerError> {
         let (seen, Some(fetch)) = (self.seen, &mut self.fetch) else { return Ok(None) };
-        if offset < fetch.next || (offset < seen.sequence && time_ns > seen.time_ns) {
+        let newest = Stamp::decode(seen.time_ns);
+        if offset < fetch.next || (offset < seen.sequence && stamp.is_after(newest)) {
             return Err(self.rewound(&format!("has a new record at offset {offset}")));
         }
         fetch.has_overlap |= offset < seen.sequence;
         if !fetch.has_overlap || offset < seen.sequence {
             return Ok(None);
         }
-        self.seen = Position { sequence: offset + 1, time_ns: time_ns.max(seen.time_ns), ..seen };
+        self.seen = Position { sequence: offset + 1, time_ns: stamp.join(newest).encode(), ..seen };
         Ok(Some(self.seen))
     }
 
@@ -119,8 +140,8 @@ impl Cursor {
 
     pub(super) fn rewound(&self, symptom: &str) -> BrokerError {
         BrokerError::Fatal(format!(
-            "offset {} is out of range: Kafka partition {} {symptom}; the topic was deleted, recreated or truncated, and new \
-             records would be dropped as duplicates; read it from the start with a new --source",
+            "offset {} is out of range: Kafka partition {} {symptom}; the topic was deleted, recreated or truncated; \
+             {CANNOT_TELL}",
             self.seen.sequence,
             self.partition()
         ))
@@ -128,6 +149,11 @@ impl Cursor {
 
     pub(super) fn next_offset(&self) -> u64 {
         self.seen.sequence
+    }
+
+    /// Whether it has had unread records from one check to the next, and has not advanced since.
+    pub(super) fn is_starved(&self) -> bool {
+        self.idle_checks >= 2
     }
 
     pub(super) fn is_fetching(&self) -> bool {
@@ -154,6 +180,43 @@ impl Cursor {
     }
 }
 
+/// What compaction preserves about the age of a record. Each part is 0 if it is unknown.
+#[derive(Clone, Copy)]
+pub(super) struct Stamp {
+    time_ms: u64,
+    /// The epoch of the leader that appended it, plus one. Only a later leader rewrites an offset.
+    epoch: u64,
+}
+
+impl Stamp {
+    pub(super) fn of(record: &ConsumerRecord) -> Self {
+        // With `LogAppendTime`, the library gives the producer's time until the cleaner replaces that with the broker's.
+        let time_ms = if record.timestamp_type == TimestampType::CreateTime { record.timestamp } else { 0 };
+        let epoch = record.leader_epoch.map_or(0, |epoch| i64::from(epoch) + 1);
+        Self {
+            time_ms: time_ms.max(0).cast_unsigned().min(u64::MAX / NS_PER_MS),
+            epoch: epoch.max(0).cast_unsigned().min(NS_PER_MS - 1),
+        }
+    }
+
+    /// Clusters store the result. The epoch is in the nanoseconds, which Kafka lacks and older releases left at 0.
+    fn encode(self) -> u64 {
+        (self.time_ms * NS_PER_MS).saturating_add(self.epoch)
+    }
+
+    fn decode(time_ns: u64) -> Self {
+        Self { time_ms: time_ns / NS_PER_MS, epoch: time_ns % NS_PER_MS }
+    }
+
+    fn join(self, other: Self) -> Self {
+        Self { time_ms: self.time_ms.max(other.time_ms), epoch: self.epoch.max(other.epoch) }
+    }
+
+    fn is_after(self, newest: Self) -> bool {
+        self.time_ms > newest.time_ms || (newest.epoch > 0 && self.epoch > newest.epoch)
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(super) struct Poll {
     pub(super) position: u64,
@@ -170,14 +233,15 @@ pub(super) enum Step {
 }
 
 const LOOK_BACK_FACTOR: u64 = 8;
-const IDLE_CHECKS_MAX: u8 = 4;
+const EMPTY_FETCHES_MAX: u8 = 2;
+const NS_PER_MS: u64 = 1_000_000;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn resumed_at(sequence: u64) -> Cursor {
-        let mut cursor = Cursor::new(0, Some(Position { sequence, time_ns: 5, partition: Some(0) }));
+        let mut cursor = Cursor::new(0, Some(Position { sequence, time_ns: 5 * NS_PER_MS, partition: Some(0) }));
         assert!(cursor.record_offsets(0..200).is_none());
         assert_eq!(cursor.resume(), Some(sequence - 1));
         cursor
@@ -187,8 +251,9 @@ mod tests {
         Ok(cursor.record_poll(Poll { position, end: Some(200), is_empty: false })?)
     }
 
-    fn is_applied(cursor: &mut Cursor, offset: u64, time_ns: u64) -> Result<bool, String> {
-        Ok(cursor.record_fetched(offset, time_ns)?.is_some())
+    fn is_applied(cursor: &mut Cursor, offset: u64, time_ms: u64) -> Result<bool, String> {
+        // The stored position has no epoch, like that of an older release.
+        Ok(cursor.record_fetched(offset, Stamp { time_ms, epoch: 3 })?.is_some())
     }
 
     #[test]
@@ -211,7 +276,10 @@ mod tests {
     #[test]
     fn a_partition_that_delivers_nothing_fails_until_it_does() {
         let mut cursor = resumed_at(1);
-        (0..IDLE_CHECKS_MAX).for_each(|_| _ = cursor.record_offsets(0..200));
+        (0..100).for_each(|_| _ = cursor.record_offsets(0..200));
+        assert!(cursor.is_starved() && cursor.failure().is_none(), "other partitions may have filled each fetch");
+        (0..EMPTY_FETCHES_MAX).for_each(|_| cursor.record_empty_fetch());
+        cursor.record_offsets(0..200);
         assert!(cursor.failure().unwrap().contains("may read the topic"));
         assert!(matches!(poll(&mut cursor, 7), Ok(Some(Step::Skip(Position { sequence: 7, .. })))));
         cursor.record_offsets(0..200);

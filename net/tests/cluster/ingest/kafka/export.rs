@@ -145,3 +145,46 @@ fn an_oversized_change_becomes_a_notice() {
     assert_eq!(wait_for_records(&kafka, 4)[3]["value"], "later");
     exporter.stop().exits(0, &["changes exported: 1,"]);
 }
+
+#[test]
+fn a_stream_entry_has_the_id_that_xadd_answered_in_either_shape() {
+    let (Some(by_field), Some(whole)) = (Kafka::mock(1), Kafka::mock(1)) else { return };
+    let cluster = Cluster::start(&Shape::three());
+    let mut resp = cluster.connect(2);
+    let add = |id: &str| format!("XADD fills MAXLEN 2 {id} px 100 qty 5");
+    let mut ids = ["5", "5-*", "+06-01", "*", "*"].map(|id| resp.ask_line(&add(id)).text()).to_vec();
+    // Writes that fail or add nothing lie between those that generate an id.
+    let nothing = "XADD {fills}none NOMKSTREAM * a b";
+    for line in ["MULTI", &add("*"), &add("1-*"), nothing, &add("99999999999999-7"), &add("*"), &add("*")] {
+        resp.ask_line(line);
+    }
+    let script = "return {redis.call('XADD', KEYS[1], '*', 'px', 100, 'qty', 5), redis.call('XADD', KEYS[1], '*', 'px', 100, 'qty', 5)}";
+    for reply in [resp.ask(&["EXEC"]), resp.ask(&["EVAL", script, "1", "fills"])] {
+        ids.extend(crate::redis_tools::items(&reply).iter().filter(|it| matches!(it, Reply::Bulk(_))).map(Reply::text));
+    }
+    assert_eq!(ids.len(), 11);
+
+    let _exporter = export(&cluster, &by_field.url(), &[]);
+    let records = wait_for_records(&by_field, 2 * ids.len());
+    let expected: Vec<_> = ids.iter().flat_map(|id| [format!("{id} px 100"), format!("{id} qty 5")]).collect();
+    assert_eq!(shown(&records, &["entry", "field", "value"]), expected);
+    let (group, id) = (&records[0]["group"], &records[0]["id"]);
+    let released = json!({"event": "xadd", "group": group, "id": id, "key": "fills", "entry": "5-0", "field": "px", "value": "100"});
+    assert_eq!(records[0], released);
+
+    // This entry takes several pages of the feed, and repeats a name.
+    let wide = resp.ask_line(&format!("XADD fills *{}", " f v".repeat(2_500))).text();
+    resp.send_bytes(b"*5\r\n$4\r\nXADD\r\n$5\r\nfills\r\n$1\r\n*\r\n$1\r\nf\r\n$1\r\n\xff\r\n");
+    ids.extend([wide, resp.receive().text()]);
+    let exporter = export(&cluster, &whole.url(), &["--whole-entries", "--name", "whole"]);
+    let (last_id, records) = (&records[1]["id"], wait_for_records(&whole, ids.len()));
+    assert_eq!(shown(&records, &["entry"]), ids);
+    let fields = ["px", "100", "qty", "5"];
+    assert_eq!(
+        records[0],
+        json!({"event": "xadd", "group": group, "id": last_id, "key": "fills", "entry": "5-0", "fields": fields})
+    );
+    assert_eq!(records[11]["fields"], json!(["f", "v"].repeat(2_500)));
+    assert_eq!(records[12]["fields_base64"], json!(["Zg==", "/w=="]));
+    exporter.stop().exits(0, &["changes exported: 13,"]);
+}

@@ -1,34 +1,64 @@
 //! Ingest against krafka's fake cluster, which has transactions, topic ids and leaders that can be changed.
 
+use std::time::Duration;
+
 use krafka::Record;
 use krafka::error::ErrorCode;
 use krafka::testing::{ApiKey, Control, FakeBroker};
 use tokio::runtime::Runtime;
 
 use super::super::{get, set};
+use super::relay::Relay;
 use super::{Ingest, TOPIC};
 use crate::daemons::{Cluster, Shape, quorate, until};
 use crate::resp::Reply;
 
-struct Fixture {
-    brokers: FakeBroker,
+pub(super) struct Fixture {
+    pub(super) brokers: FakeBroker,
     runtime: Runtime,
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
 }
 
 impl Fixture {
-    fn start(brokers: usize, partitions: i32) -> Self {
+    pub(super) fn start(brokers: usize, partitions: i32) -> Self {
         let runtime = Runtime::new().unwrap();
         let brokers = runtime.block_on(FakeBroker::start_cluster(brokers)).unwrap();
         brokers.create_topic(TOPIC, partitions);
         Self { brokers, runtime, cluster: Cluster::start(&Shape::one()) }
     }
 
-    fn ingest(&self, flags: &str) -> Ingest {
-        Ingest::start(&self.cluster, &format!("kafka://{}/{TOPIC}{flags}", self.brokers.bootstrap_servers()))
+    pub(super) fn url(&self) -> String {
+        format!("kafka://{}/{TOPIC}", self.brokers.bootstrap_servers())
     }
 
-    fn with_client(&self, work: impl AsyncFnOnce(krafka::Kafka) -> krafka::Result<()>) {
+    fn ingest(&self, flags: &str) -> Ingest {
+        Ingest::start(&self.cluster, &(self.url() + flags))
+    }
+
+    /// Changes the stored batches of partition 0, and corrects their checksums.
+    fn edit_batches(&self, edit: impl Fn(&mut [u8])) {
+        self.brokers.with_state(|state| {
+            for stored in &mut state.partition_mut(TOPIC, 0).unwrap().log {
+                let mut batch = stored.to_vec();
+                edit(&mut batch);
+                let checksum = crc32c::crc32c(&batch[21..]);
+                batch[17..21].copy_from_slice(&checksum.to_be_bytes());
+                *stored = batch.into();
+            }
+        });
+    }
+
+    /// Loses the batches of partition 0 from `offset` on, as a new leader can. Each must have one record.
+    pub(super) fn truncate(&self, offset: u8) {
+        self.brokers.with_state(|state| {
+            let partition = state.partition_mut(TOPIC, 0).unwrap();
+            partition.log.truncate(offset.into());
+            partition.next_offset = offset.into();
+        });
+        self.brokers.bump_leader_epoch(TOPIC, 0);
+    }
+
+    pub(super) fn with_client(&self, work: impl AsyncFnOnce(krafka::Kafka) -> krafka::Result<()>) {
         self.runtime.block_on(async { work(self.brokers.kafka().connect().await?).await }).unwrap();
     }
 
@@ -37,7 +67,7 @@ impl Fixture {
         self.with_client(async |client| client.producer().build().await?.send(record).await.map(drop));
     }
 
-    fn count(&self, api: ApiKey) -> usize {
+    pub(super) fn count(&self, api: ApiKey) -> usize {
         self.brokers.request_count(api)
     }
 }
@@ -174,15 +204,9 @@ fn ingest_can_be_stopped_while_a_broker_does_not_answer() {
 fn compacted_offsets_are_skipped_at_once() {
     let kafka = Fixture::start(1, 1);
     kafka.produce(0, "a", 1);
-    // Compaction keeps the last offset of a batch. It is at byte 23, and the checksum before it covers it.
-    kafka.brokers.with_state(|state| {
-        let partition = state.partition_mut(TOPIC, 0).unwrap();
-        let mut batch = partition.log[0].to_vec();
-        batch[23..27].copy_from_slice(&1_999_i32.to_be_bytes());
-        let checksum = crc32c::crc32c(&batch[21..]);
-        batch[17..21].copy_from_slice(&checksum.to_be_bytes());
-        (partition.log[0], partition.next_offset) = (batch.into(), 2_000);
-    });
+    // Compaction keeps the last offset of a batch, which is at byte 23.
+    kafka.edit_batches(|batch| batch[23..27].copy_from_slice(&1_999_i32.to_be_bytes()));
+    kafka.brokers.with_state(|state| state.partition_mut(TOPIC, 0).unwrap().next_offset = 2_000);
     kafka.ingest("").stop_at(&kafka.cluster, "a", 1).exits(0, &["errors: 0, lag: 0"]);
     kafka.produce(0, "a", 2);
     kafka.ingest("").stop_at(&kafka.cluster, "a", 2).exits(0, &["messages processed: 1,", "errors: 0, lag: 0"]);
@@ -210,4 +234,45 @@ fn records_that_cannot_be_fetched_show_as_lag_and_end_in_an_error() {
     (1..=3).for_each(|number| kafka.produce(0, "a", number));
     kafka.brokers.on(ApiKey::Fetch, |_| Control::Error(ErrorCode::TopicAuthorizationFailed));
     kafka.ingest(" --retry-for 1").exits(1, &["may read the topic", "gave up", "lag: 3"]);
+}
+
+#[test]
+fn a_backlog_that_is_wider_than_a_fetch_is_read() {
+    const PARTITIONS: i32 = 48;
+    let kafka = Fixture::start(1, PARTITIONS);
+    (0..PARTITIONS).for_each(|partition| kafka.produce(partition, &format!("k{partition}"), 1));
+    // Each fetch serves one partition, and the last gets its turn after many checks.
+    Relay::start(&kafka.brokers).limit_fetches(1);
+    kafka.brokers.on(ApiKey::Fetch, |_| Control::Delay(Duration::from_millis(250)));
+    let mut ingest = kafka.ingest(" --retry-for 1");
+    (0..PARTITIONS).for_each(|partition| ingest.wait_for_key(&kafka.cluster, &format!("k{partition}"), 1));
+    assert!(!ingest.stop().exits(0, &["messages processed: 48,", "errors: 0"]).contains("no valid batch"));
+}
+
+#[test]
+fn a_topic_with_log_append_time_continues_after_compaction() {
+    let kafka = Fixture::start(1, 1);
+    kafka.produce(0, "a", 1);
+    // Kafka's `LogValidator` sets the type and the highest timestamp of a batch, and leaves the producer's first one.
+    kafka.edit_batches(|batch| {
+        batch[22] |= 8;
+        batch[35..43].copy_from_slice(&2_000_i64.to_be_bytes());
+    });
+    kafka.ingest("").stop_at(&kafka.cluster, "a", 1).exits(0, &["errors: 0"]);
+    // The cleaner builds the batch anew from records that have the broker's time, and keeps its leader epoch.
+    kafka.edit_batches(|batch| batch.copy_within(35..43, 27));
+    kafka.brokers.bump_leader_epoch(TOPIC, 0);
+    kafka.produce(0, "a", 2);
+    kafka.ingest("").stop_at(&kafka.cluster, "a", 2).exits(0, &["messages processed: 1,", "errors: 0"]);
+}
+
+#[test]
+fn offsets_that_a_new_leader_has_rewritten_are_an_error_whatever_their_times() {
+    let kafka = Fixture::start(1, 1);
+    (1..=2).for_each(|number| kafka.produce(0, "a", number));
+    kafka.ingest("").stop_at(&kafka.cluster, "a", 2).exits(0, &["errors: 0"]);
+    kafka.truncate(1);
+    (3..=4).for_each(|number| kafka.produce(0, "a", number));
+    kafka.ingest("").exits(1, &["new record at offset 1", "cannot tell", "repeat any"]);
+    assert_eq!(get(&kafka.cluster, "a"), Some(2));
 }

@@ -109,14 +109,14 @@ fn replace(bytes: &mut [u8], from: &[u8], to: &[u8]) {
     }
 }
 
-fn read_frame(stream: &mut impl Read) -> io::Result<Vec<u8>> {
+pub(super) fn read_frame(stream: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut length = [0; 4];
     stream.read_exact(&mut length)?;
     let mut frame = vec![0; u32::from_be_bytes(length) as usize];
     stream.read_exact(&mut frame).map(|()| frame)
 }
 
-fn write_frame(stream: &mut impl Write, frame: &[u8]) -> io::Result<()> {
+pub(super) fn write_frame(stream: &mut impl Write, frame: &[u8]) -> io::Result<()> {
     stream.write_all(&[&u32::try_from(frame.len()).unwrap().to_be_bytes(), frame].concat())?;
     stream.flush()
 }
