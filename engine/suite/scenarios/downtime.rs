@@ -4,6 +4,7 @@ use quorate_engine::config::EXPIRIES_PER_TURN;
 use quorate_engine::ids::{GroupId, NodeId, Slot};
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::testing::cluster::Cluster;
+use quorate_engine::testing::collections::{Counting, suspend_scripts};
 
 use crate::support::{Calls, G, config, get, grant, increment, set};
 
@@ -81,6 +82,25 @@ fn a_lease_outlasts_a_stop_whatever_the_wall_clock_shows() {
         cluster.run_for(200);
         assert_eq!(cluster.call(set(b"z", b"v")), "OK");
     }
+}
+
+/// Once keys had deadlines, each step was logged at once. The script started again, and was refused at its deadline.
+#[test]
+fn steps_of_the_wall_clock_are_logged_after_a_long_script() {
+    let mut cluster = three();
+    suspend_scripts(cluster.engine_mut(NODES[0]), 2_000);
+    let script = cluster.submit(Counting::Add.of("a").command());
+    let last = cluster.status(NODES[0], G).last;
+    for error_s in 1..=60 {
+        cluster.run_for(100);
+        if cluster.end(script).is_some() {
+            break;
+        }
+        set_wall_clock(&mut cluster, NODES[0], error_s);
+    }
+    assert_eq!(cluster.told(script), "6");
+    assert!(cluster.status(NODES[0], G).last.0 >= last.0 + 2, "the script and the last step are logged");
+    cluster.check();
 }
 
 #[test]

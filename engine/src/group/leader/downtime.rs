@@ -59,14 +59,19 @@ impl Leading<'_> {
         Some(clock.advanced_by(by_wall_clock.min(measured.unwrap_or(u64::MAX))).anchored(time, unix_ns))
     }
 
-    /// Logs the wall clock, if the key clock needs it. If the log is full, a later turn does.
+    /// Logs the wall clock, if the key clock needs it. If the log is full, a later turn does. So it does during a long script,
+    /// which would otherwise start again after each step of the wall clock, until its request times out.
     #[inline]
     pub(in crate::group) fn anchor_key_clock(&mut self, shared: &mut Shared, now: Instant) {
         let clock = self.key_clock();
         let has_deadlines =
             || self.replica.state.keys_in_progress().next_deadline().or(self.leader.expiry.earliest()).is_some();
         let is_needed = clock.is_set() || (has_deadlines() && shared.feature_version >= FeatureVersion::V3);
-        if is_needed && !self.leader.is_closing && !matches!(self.leader.status, Status::Founding(_)) {
+        if is_needed
+            && !self.leader.is_closing
+            && !self.leader.evaluations.is_suspended()
+            && !matches!(self.leader.status, Status::Founding(_))
+        {
             let _ = self.log_wall_clock(shared, now);
         }
     }
