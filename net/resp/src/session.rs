@@ -179,7 +179,7 @@ impl Session {
     #[must_use]
     pub fn line(&self, now_us: u64) -> String {
         let database = self.database.map_or(0, Database::number);
-        self.record.line_with(self.user(), (self.record.flags(false), database), now_us).to_string()
+        self.record.line_with(self.user(), (self.record.flags(false), database, None), now_us).to_string()
     }
 
     /// Answers one request into `out`, or returns it for the caller to execute. An empty request is ignored.

@@ -104,6 +104,8 @@ pub(crate) struct Shared {
     pub client_users: DashMap<u64, String>,
     /// The database of each standalone client that has changed it.
     pub client_databases: DashMap<u64, u8>,
+    /// The last command of each RESP client. Its record can name only those that have a `CommandId`.
+    pub client_commands: DashMap<u64, &'static str>,
     /// The RESP clients that wait in a blocking pop or stream read.
     pub blocked_clients: DashSet<u64>,
     pub scripts: Arc<ScriptCache>,
@@ -183,6 +185,7 @@ impl Shared {
             users: Directory::default(),
             client_users: DashMap::new(),
             client_databases: DashMap::new(),
+            client_commands: DashMap::new(),
             blocked_clients: DashSet::new(),
             scripts: Arc::default(),
             killable_scripts: Killable::default(),

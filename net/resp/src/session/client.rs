@@ -85,7 +85,8 @@ pub(crate) fn list(Call { session, args, view, out, .. }: Call<'_, '_>) {
     view.visit_clients(&mut |record| {
         if Some(record.id) != skipped && filter.matches(record, view) {
             let user = view.user_of(record.id);
-            let state = (record.flags(view.is_blocked(record.id)), view.database_of(record.id));
+            let state =
+                (record.flags(view.is_blocked(record.id)), view.database_of(record.id), view.command_of(record.id));
             text.push_str(&format!("{}\n", record.line_with(user.as_deref(), state, now_us)));
         }
     });

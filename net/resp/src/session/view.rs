@@ -66,6 +66,12 @@ pub trait ServerView {
     #[doc(hidden)]
     fn record_database(&mut self, _client: u64, _database: u8) {}
 
+    /// Returns the name of a connection's last command, which need not have a [`CommandId`].
+    #[doc(hidden)]
+    fn command_of(&self, _client: u64) -> Option<&'static str> {
+        None
+    }
+
     /// Whether a connection waits in a blocking pop or stream read.
     fn is_blocked(&self, _client: u64) -> bool {
         false
@@ -186,16 +192,17 @@ impl ClientRecord {
     /// Formats the `CLIENT LIST` line as of `now_us`, without a newline.
     #[must_use]
     pub fn line(&self, now_us: u64) -> impl fmt::Display + '_ {
-        self.line_with(None, (self.flags(false), 0), now_us)
+        self.line_with(None, (self.flags(false), 0, None), now_us)
     }
 
     pub(super) fn line_with<'a>(
         &'a self,
         user: Option<&'a str>,
-        (flags, database): (String, u8),
+        (flags, database, command): (String, u8, Option<&'static str>),
         now_us: u64,
     ) -> impl fmt::Display + 'a {
-        Line { record: self, user: user.unwrap_or("default"), flags, database, now_us }
+        let command = command.or(self.last_command.map(|id| id.spec().name)).unwrap_or("NULL");
+        Line { record: self, user: user.unwrap_or("default"), flags, database, command, now_us }
     }
 
     /// Returns the letters of `flags=`.
@@ -265,6 +272,7 @@ struct Line<'a> {
     user: &'a str,
     flags: String,
     database: u8,
+    command: &'static str,
     now_us: u64,
 }
 
@@ -279,7 +287,7 @@ impl fmt::Display for Line<'_> {
         write!(f, "flags={flags} db={} sub={} ", self.database, subscriptions.channels)?;
         write!(f, "psub={} ssub={} multi=-1 ", subscriptions.patterns, subscriptions.shard_channels)?;
         f.write_str("qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r ")?;
-        write!(f, "cmd={} user={} redir=-1 ", record.last_command.map_or("NULL", |id| id.spec().name), self.user)?;
+        write!(f, "cmd={} user={} redir=-1 ", self.command, self.user)?;
         write!(f, "resp={} lib-name={} ", record.protocol.number(), record.library_name)?;
         write!(f, "lib-ver={}", record.library_version)?;
         if record.has_meta { f.write_str(" meta=on") } else { Ok(()) }

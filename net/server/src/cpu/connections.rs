@@ -33,6 +33,7 @@ use crate::io::transport::{Close, ConnId, ListenerId, Outbox, PeerAddr, Transpor
 use admission::Admission;
 use backlog::Backlog;
 use budget::{Budget, Progress, Usage};
+use clients::LastCommands;
 use native::{Native, Party};
 use renderings::Renderings;
 use resp::corks::Corks;
@@ -56,6 +57,7 @@ pub(crate) struct Connections {
     pub(super) budget: Budget,
     pub(super) ended_watches: EndedWatches,
     pub(super) renderings: Renderings,
+    pub(super) last_commands: LastCommands,
     progress: Progress<ConnId>,
     admission: Admission,
     corks: Corks<ConnId>,
@@ -76,6 +78,7 @@ impl Connections {
             admission: Admission::new(transport.connections_max as usize),
             ended_watches: EndedWatches::default(),
             renderings: Renderings::default(),
+            last_commands: LastCommands::default(),
             corks: Corks::new(),
             timings: Timings::new(),
             congested_peers: Vec::new(),
@@ -148,6 +151,7 @@ impl Connections {
             env.shared.clients.remove(&env.client_id(conn));
             env.shared.client_users.remove(&env.client_id(conn));
             env.shared.client_databases.remove(&env.client_id(conn));
+            env.shared.client_commands.remove(&env.client_id(conn));
         }
         self.lanes.forget(conn);
         self.table.remove(conn)
@@ -449,6 +453,7 @@ impl Connections {
     pub(super) fn maintain(&mut self, env: &Env) {
         self.backlog.retry_reads();
         self.backlog.lift_pace(env.now);
+        self.last_commands.publish_due(env, &mut self.table, env.now);
         self.admission.close_late(env.now, &mut self.outbox, &mut self.table);
         if self.backlog.has_paused() && !env.shared.pause_holds(true, cluster_time::now_ns() / 1000) {
             self.backlog.unpause();
@@ -464,8 +469,10 @@ impl Connections {
             || self.backlog.has_paused()
             || self.backlog.has_paced()
             || self.admission.has_refused();
-        let handshake_at = self.admission.next_deadline().map(|at| at.max(maintenance_at));
-        [is_polling.then_some(maintenance_at), handshake_at, self.corks.next_deadline()].into_iter().flatten().min()
+        let [handshake_at, publish_at] = [self.admission.next_deadline(), self.last_commands.next_deadline()]
+            .map(|at| at.map(|at| at.max(maintenance_at)));
+        let poll_at = is_polling.then_some(maintenance_at);
+        [poll_at, handshake_at, publish_at, self.corks.next_deadline()].into_iter().flatten().min()
     }
 
     /// Whether all output is sent, and no client is likely to have requests in transit.

@@ -1,10 +1,14 @@
 //! Keeps the node's client list current, and finds the victims of `CLIENT KILL`.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use quorate_engine::time::Instant;
 use quorate_resp::session::{ClientRecord, Session};
+use quorate_resp::table::CommandRow;
 
+use super::resp::Resp;
 use super::scope::Scope;
 use super::table::Conns;
 use crate::config::Door;
@@ -14,6 +18,44 @@ use crate::io::transport::{ConnId, PeerAddr};
 
 /// How often a busy connection updates its row of `CLIENT LIST`, which shows idle time in seconds.
 const ACTIVITY_INTERVAL_US: u64 = 100_000;
+
+/// The connections whose last command has changed, with the time at which that is copied to the list. The list is shared by all
+/// CPUs, so writing it for each request would slow pipelines of mixed commands.
+#[derive(Debug, Default)]
+pub(crate) struct LastCommands(VecDeque<(Instant, ConnId)>);
+
+impl LastCommands {
+    #[inline]
+    pub(crate) fn record(&mut self, env: &Env, (conn, resp): (ConnId, &mut Resp), row: &CommandRow) {
+        if !std::ptr::eq(resp.last_command, row.name) {
+            resp.last_command = row.name;
+            if !std::mem::replace(&mut resp.is_command_due, true) {
+                self.0.push_back((env.now.saturating_add(Duration::from_micros(ACTIVITY_INTERVAL_US)), conn));
+            }
+        }
+    }
+
+    /// Records a command that may block. The list must have it before it shows the client as blocked.
+    pub(crate) fn record_at_once(&mut self, env: &Env, (conn, resp): (ConnId, &mut Resp), row: &CommandRow) {
+        self.record(env, (conn, resp), row);
+        if resp.is_command_due {
+            env.shared.client_commands.insert(env.client_id(conn), row.name);
+        }
+    }
+
+    pub(crate) fn publish_due(&mut self, env: &Env, conns: &mut Conns, by: Instant) {
+        while let Some((_, conn)) = self.0.pop_front_if(|(at, _)| *at <= by) {
+            if let Some(resp) = conns.resp_mut(conn).filter(|resp| resp.is_command_due) {
+                resp.is_command_due = false;
+                env.shared.client_commands.insert(env.client_id(conn), resp.last_command);
+            }
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.0.front().map(|(at, _)| *at)
+    }
+}
 
 /// The node's count of `CLIENT KILL` commands when this CPU last checked it.
 #[derive(Debug, Default)]

@@ -80,6 +80,10 @@ pub(crate) struct Resp {
     /// Whether it is in the backlog's list of connections with queued reads.
     pub(crate) is_listed: bool,
     pub(crate) parting: Parting,
+    /// The name of its last command, or empty.
+    pub(crate) last_command: &'static str,
+    /// Whether that is due to be copied to the node's client list.
+    pub(crate) is_command_due: bool,
     gates: Gates,
     /// The rest of its latest request.
     unsent: Option<Box<Unsent>>,
@@ -127,6 +131,8 @@ impl Resp {
             sliced_len: 0,
             cork: Cork::default(),
             has_ended: false,
+            last_command: "",
+            is_command_due: false,
             subscriptions: Vec::new(),
             write_options: WriteOptions::default(),
             transaction: TransactionState::default(),

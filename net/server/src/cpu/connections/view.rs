@@ -107,6 +107,10 @@ impl ServerView for SessionView<'_> {
         self.env.shared.client_databases.insert(client, database);
     }
 
+    fn command_of(&self, client: u64) -> Option<&'static str> {
+        self.env.shared.client_commands.get(&client).map(|name| *name)
+    }
+
     fn is_blocked(&self, client: u64) -> bool {
         self.env.shared.blocked_clients.contains(&client)
     }

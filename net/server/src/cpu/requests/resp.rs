@@ -12,13 +12,14 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use quorate_engine::scheduler::{Backlog, Job};
+use quorate_engine::time::Instant;
 use quorate_resp::catalog::Resolved;
 use quorate_resp::database::{Prefixer, Refused};
 use quorate_resp::plan::{Parts, Plan};
 use quorate_resp::render::{Shape, write_one};
 use quorate_resp::script_cache::ScriptCache;
 use quorate_resp::session::{Forward, Outcome};
-use quorate_resp::table::{CommandRow, Control, Property};
+use quorate_resp::table::{CommandId, CommandRow, Control, Flags, Property};
 use quorate_resp::{Args, Parsed, Trust};
 
 use super::reads;
@@ -200,7 +201,7 @@ impl Handler<'_> {
                         Err(Stop::Stall) => return Err(Stop::Stall),
                         result => {
                             translation.clear();
-                            count_command(self.front, resolved.ok());
+                            count_command(self.front, self.conn, resolved.ok());
                             *start += consumed;
                             result?;
                         }
@@ -224,6 +225,16 @@ impl Handler<'_> {
         Ok(())
     }
 
+    /// Shows a command in the client list before it runs. `CLIENT LIST` also gets the last commands of this CPU's other clients.
+    #[inline(never)]
+    fn publish_command(&mut self, row: &CommandRow) {
+        let Front { env, conns, .. } = &mut *self.front;
+        conns.last_commands.record_at_once(env, (self.conn, conns.table.client(self.conn)), row);
+        if row.id == Some(CommandId::ClientList) {
+            conns.last_commands.publish_due(env, &mut conns.table, Instant(u64::MAX));
+        }
+    }
+
     #[inline(never)]
     fn handle(
         &mut self,
@@ -240,6 +251,11 @@ impl Handler<'_> {
         {
             self.refuse_before_session(&error);
             return Ok(());
+        }
+        if let Some(row) =
+            row.filter(|row| row.flags.contains(Flags::BLOCKING) || row.id == Some(CommandId::ClientList))
+        {
+            self.publish_command(row);
         }
         self.scratch.parts.database = database;
         // A refusal counts only if the request is permitted and the session does not answer it.
@@ -529,10 +545,13 @@ fn admit<'a>(shard: &mut Shard, front: &'a mut Front, conn: ConnId, input: &[u8]
 }
 
 #[inline]
-fn count_command(front: &mut Front, row: Option<&CommandRow>) {
+fn count_command(front: &mut Front, conn: ConnId, row: Option<&CommandRow>) {
     front.env.count(|counters| &counters.commands);
     if let Some(row) = row {
         front.env.count(|counters| &counters.calls.of(row.index).count);
+        if let Some(resp) = front.conns.table.resp_mut(conn) {
+            front.conns.last_commands.record(&front.env, (conn, resp), row);
+        }
     }
     front.load += 1;
 }

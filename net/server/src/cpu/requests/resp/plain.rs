@@ -107,7 +107,7 @@ impl Handler<'_> {
                 Host::count(front, Source::Leader);
             }
             front.conns.backlog.charge_parts(part_count);
-            count_command(front, Some(read.row));
+            count_command(front, conn, Some(read.row));
             front.respond(origin, Effect::None, &response);
             answered_bytes += read.len_bytes;
         }
