@@ -5,7 +5,8 @@
 //!
 //! ```text
 //!  flags   0x80
-//!  number  reply limit << 32 | identifying << 18 | unlimited << 17 | revised << 16 | module id << 8 | subcommand id
+//!  number  reply limit << 32 | unwatched << 19 | identifying << 18 | unlimited << 17 | revised << 16
+//!          | module id << 8 | subcommand id
 //!  time    free for the module; not compared when a request is retried
 //!  key     decides the slot
 //!  value   items: the module's arguments, then any number of nested commands
@@ -18,8 +19,8 @@
 //!
 //! Applying an existing entry never changes. Where the next feature version corrects the rules of a command, the leader marks its
 //! entry as *revised*. Clients need not know, and a retry that spans the upgrade is still the same request. Likewise, from
-//! version 5 it marks a write that adds to a collection as *unlimited*. From version 6 it marks an `XADD` as *identifying*, and
-//! gives a *reply limit* in bytes to the commands whose outcome depends on one.
+//! version 5 it marks a write that adds to a collection as *unlimited*. From version 6 it marks an `XADD` as *identifying* and
+//! the writes of consumer groups as *unwatched*, and gives a *reply limit* in bytes to the commands whose outcome depends on one.
 
 pub mod conditional;
 pub mod decimal;
@@ -51,6 +52,8 @@ const REVISED: i64 = 1 << 16;
 const UNLIMITED: i64 = 1 << 17;
 /// The bit of `number` with which the first entry of a stream gives it an identity.
 const IDENTIFYING: i64 = 1 << 18;
+/// The bit of `number` with which a write to an existing stream ends no watch of it.
+const UNWATCHED: i64 = 1 << 19;
 const REPLY_LIMIT_SHIFT: u32 = 32;
 /// The bits of `number` that hold the reply limit, or 0.
 const REPLY_LIMIT: i64 = (i32::MAX as i64) << REPLY_LIMIT_SHIFT;
@@ -211,6 +214,11 @@ impl<'a> Extension<'a> {
         self.command.number & IDENTIFYING != 0
     }
 
+    /// Whether it keeps the watches of a key that exists.
+    pub(super) fn is_unwatched(&self) -> bool {
+        self.command.number & UNWATCHED != 0
+    }
+
     /// Returns the most bytes that the leader allows for the reply, if it has stated that.
     pub(super) fn reply_limit(&self) -> Option<usize> {
         usize::try_from(self.command.number >> REPLY_LIMIT_SHIFT).ok().filter(|bytes| *bytes > 0)
@@ -221,7 +229,8 @@ impl<'a> Extension<'a> {
         let command = &self.command;
         let Some(nested) = count_items(command.value).and_then(|count| count.checked_sub(1)) else { return false };
         let may_lack_keys = matches!(descriptor.keys, Keys::Listed(_));
-        u16::try_from(command.number & !(REVISED | UNLIMITED | IDENTIFYING | REPLY_LIMIT)).is_ok()
+        u16::try_from(command.number & !(REVISED | UNLIMITED | IDENTIFYING | UNWATCHED | REPLY_LIMIT)).is_ok()
+            && (!self.is_unwatched() || collections::keeps_watches(command))
             && (!self.is_identifying() || collections::identifies(command))
             && (self.reply_limit().is_none() || collections::takes_reply_limit(command))
             && (!self.is_unlimited() || collections::grows(command))
@@ -274,7 +283,8 @@ fn collection_marks(command: &Command<'_>, version: FeatureVersion) -> Option<i6
     let revised = if collections::has_revision(command, version) { REVISED } else { 0 };
     let unlimited = if version >= FeatureVersion::V5 && collections::grows(command) { UNLIMITED } else { 0 };
     let identifying = if version >= FeatureVersion::V6 && collections::identifies(command) { IDENTIFYING } else { 0 };
-    Some(revised | unlimited | identifying).filter(|marks| *marks != 0)
+    let unwatched = if version >= FeatureVersion::V6 && collections::keeps_watches(command) { UNWATCHED } else { 0 };
+    Some(revised | unlimited | identifying | unwatched).filter(|marks| *marks != 0)
 }
 
 /// Gives the collection commands within an encoded command, carried or not, the marks that `version` allows.

@@ -5,7 +5,8 @@
 //! The records travel with snapshots and cutovers, so any later leader can decide the transaction.
 //!
 //! # Invariants
-//! I1. While a key has a record for entry `seen`, no later entry has changed it.
+//! I1. While a key has a record for entry `seen`, no later entry has changed it, other than by an
+//! [unwatched](super::extension) write.
 //! I2. Two watchers never share a record: the leader gives them different entries.
 //!
 //! Losing a record is safe, as the leader then falls back on the history of its replica. Records are not in

@@ -13,6 +13,9 @@
 //! again, or has released it. The read lists the first waiters, and the leader wakes those of all CPUs in the order of their arrival.
 //! A pop that spans many slots *probes* them with concurrent reads, and skips the empty ones.
 //!
+//! From feature version 6 the read of an `XREAD` answers with the entries that have unblocked it, which a later attempt might not
+//! find. A waiter for one stream needs no attempt then. A waiter for several falls back on those entries.
+//!
 //! At a node that is cut off, an attempt may stay unanswered for long. Its client then gets an error at its deadline, and the waiter
 //! goes on as if the client had left.
 //!
@@ -32,10 +35,11 @@ mod senders;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use super::failures::is_panic;
 use super::router::{Effect, Task};
-use super::{Code, Failed, Host, Response};
+use super::{Code, Failed, Host, Position, Response};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, NodeId, Slot};
 use crate::base::planted::{self, collections as bugs};
@@ -120,6 +124,8 @@ struct Waiter<O> {
     attempt: Option<Pending>,
     /// In flight. Meanwhile it has no attempt, and is in no queue.
     probe_count: usize,
+    /// The answer with entries that has caused its attempt.
+    woken_by: Option<(Position, Arc<[u8]>)>,
 }
 
 #[derive(Debug)]
@@ -128,6 +134,8 @@ struct Part {
     fence: Option<crate::base::ids::EntryId>,
     after: LogIndex,
     first_step: FirstStep,
+    /// Where its last attempt has found nothing.
+    empty_at: Option<Position>,
 }
 
 /// What is still to do with a part before its waiter begins to wait.
@@ -212,7 +220,8 @@ impl<O: Copy> Blocking<O> {
             let carried = (task.command.op == Op::Carry).then(|| Carried::read(&task.command)).flatten();
             let fence = carried.and_then(|(carried, _)| carried.fence);
             let first_step = if tasks.len() > 2 { FirstStep::Probe } else { FirstStep::Attempt };
-            Part { command: waiting::first_attempt(&task.command.executed()), fence, after: task.after, first_step }
+            let command = waiting::first_attempt(&task.command.executed());
+            Part { command, fence, after: task.after, first_step, empty_at: None }
         };
         self.last_number += 1;
         let (number, deadline) = (self.last_number, now.saturating_add(timeout));
@@ -345,21 +354,35 @@ impl<O: Copy> Blocking<O> {
 
     fn record_read(&mut self, host: &mut impl Host<O>, number: u64, response: &Response<'_>) {
         let answer = if let Response::Done(_, answer) = response { Answer::read(answer) } else { None };
-        let ready_count = if let Some((Answer::Int(count), _)) = answer { usize::try_from(count).ok() } else { None };
+        let ready_count = match answer {
+            Some((Answer::Int(count), _)) => usize::try_from(count).ok(),
+            Some(_) if waiting::is_next_read(&self.queues[&number].condition.command()) => Some(usize::MAX),
+            _ => None,
+        };
+        let entries = match *response {
+            Response::Done(at, answer) if waiting::has_entries(answer) => Some((at, answer)),
+            Response::Done(..) | Response::Accepted(_) | Response::Failed(_) => None,
+        };
+        let mut shared_entries: Option<Arc<[u8]>> = None;
         let (mut left, mut next) = (ready_count.unwrap_or(0), 0);
         // If there is nothing to serve, all members are checked for clients that have left.
         let visits_all = left == 0;
         while let Some(&member) = self.queues[&number].members.range(next..).next().filter(|_| visits_all || left > 0) {
             next = member + 1;
             let waiter = self.waiters.get_mut(&member).expect("members wait");
+            let fresh = entries.filter(|(at, _)| waiter.parts[waiter.queues[&number]].was_empty_before(*at));
             if waiter.attempt.is_some() && !planted::is(bugs::TWO_CLAIMS) {
                 continue;
             } else if waiter.origin.is_some_and(|origin| host.has_left(origin, true)) && waiter.attempt.is_none() {
                 self.time_out(host, member);
-            } else if matches!(response, Response::Failed(failed) if is_panic(&failed.text)) {
+            } else if matches!(response, Response::Failed(failed) if is_panic(&failed.text))
+                || (fresh.is_some() && waiter.queues.len() == 1)
+            {
                 self.finish(host, member, response);
             } else if left > 0 {
                 left -= 1;
+                waiter.woken_by =
+                    fresh.map(|(at, answer)| (at, Arc::clone(shared_entries.get_or_insert_with(|| answer.into()))));
                 waiter.attempt = Some(Pending::new(host.now(), waiter.queues[&number], Some(number)));
                 self.deadlines.remove(&(waiter.deadline, member));
                 self.queues.entry(number).and_modify(|queue| queue.attempt_count += 1);
@@ -412,9 +435,13 @@ impl<O: Copy> Blocking<O> {
             let unknown = attempt.is_in_doubt.then(|| Failed::unknown(Code::Timeout, text).into());
             return self.finish(host, number, unknown.as_ref().unwrap_or(response));
         }
-        let (Pending { part, .. }, Response::Done(_, answer)) = (*attempt, response) else {
+        let (Pending { part, .. }, Response::Done(at, answer)) = (*attempt, response) else {
             return self.finish(host, number, response);
         };
+        if let Some((woken_at, entries)) = waiter.woken_by.take().filter(|_| !has_left && !waiting::has_entries(answer))
+        {
+            return self.finish(host, number, &Response::Done(woken_at, &entries));
+        }
         match Attempt::of(answer) {
             Attempt::Result if has_left => return self.give_back(host, number, part, answer),
             Attempt::Result => return self.finish(host, number, response),
@@ -422,6 +449,7 @@ impl<O: Copy> Blocking<O> {
             Attempt::Nothing => {}
         }
         waiter.parts[part].first_step = FirstStep::Done;
+        waiter.parts[part].empty_at = Some(*at);
         self.end_attempt(number);
         self.proceed(host, number);
     }
@@ -458,8 +486,14 @@ impl<O: Copy> Blocking<O> {
         let waiter = self.waiters.get_mut(&number).expect("the caller has looked it up");
         waiter.wanted = waiting::wanted_by(&waiter.parts[0].command.command());
         let parts = waiter.parts.iter().enumerate();
-        let conditions = parts
-            .flat_map(|(at, part)| waiting::conditions(&part.command.command()).into_iter().map(move |it| (at, it)));
+        // The leader holds back the answer to a coherent read, and this read is shared.
+        let wants_entries = host.feature_version() >= FeatureVersion::V6 && waiter.level != Level::Coherent;
+        let conditions_of = |command: Command<'_>| {
+            let next_reads = wants_entries.then(|| waiting::next_reads(&command)).flatten();
+            next_reads.unwrap_or_else(|| waiting::conditions(&command))
+        };
+        let conditions =
+            parts.flat_map(|(at, part)| conditions_of(part.command.command()).into_iter().map(move |it| (at, it)));
         let conditions: Vec<_> = if waiter.queues.is_empty() { conditions.collect() } else { Vec::new() };
         waiter.origin.filter(|_| !conditions.is_empty()).inspect(|origin| host.set_blocked(*origin, true));
         for (part, condition) in conditions {
@@ -486,7 +520,8 @@ impl<O: Copy> Blocking<O> {
             if planted::is(bugs::NOT_GIVEN_BACK) { 0 } else { 1 + usize::from(planted::is(bugs::GIVEN_BACK_TWICE)) };
         for command in write.into_iter().flat_map(|write| core::iter::repeat_n(write, copies)) {
             self.last_number += 1;
-            let parts = vec![Part { command, fence, after: LogIndex(0), first_step: FirstStep::Attempt }];
+            let parts =
+                vec![Part { command, fence, after: LogIndex(0), first_step: FirstStep::Attempt, empty_at: None }];
             self.waiters.insert(self.last_number, Waiter::new(host.now(), None, (parts, level), Instant(0)));
             self.due.push_back(Errand::Attempt(self.last_number));
         }
@@ -525,6 +560,7 @@ impl<O: Copy> Waiter<O> {
             queues: BTreeMap::new(),
             attempt,
             probe_count: 0,
+            woken_by: None,
         }
     }
 
@@ -560,6 +596,11 @@ impl<O: Copy> Waiter<O> {
 }
 
 impl Part {
+    /// Whether an attempt has found nothing before `at`. A shared read can be older than a waiter, and must not answer it then.
+    fn was_empty_before(&self, at: Position) -> bool {
+        self.empty_at.is_some_and(|empty| (empty.group, empty.loss_gen) == (at.group, at.loss_gen) && empty.id < at.id)
+    }
+
     /// Returns the read that counts how many of its keys exist.
     fn probe(&self, errand: Errand) -> Due {
         let (command, mut keys) = (self.command.command(), Vec::new());

@@ -72,7 +72,12 @@ impl Leading<'_> {
     ) -> bool {
         let mut is_long = self.replica.state.is_mid_entry();
         while !is_long || shared.advance_long_entry(self.replica, allowance) {
-            match self.apply_short(shared, now, through, allowance) {
+            let stop = if self.leader.wait_queues.has_next_reads() {
+                self.apply_waking(shared, now, through, allowance)
+            } else {
+                self.apply_short(shared, now, through, allowance)
+            };
+            match stop {
                 Stop::Done => return true,
                 Stop::Spent => return false,
                 Stop::LongEntry => is_long = true,
@@ -84,7 +89,26 @@ impl Leading<'_> {
         false
     }
 
-    /// The same, up to a long entry.
+    /// As [`Leading::apply_short`], and answers a blocked `XREAD` before a later entry can remove what it has waited for.
+    #[inline(never)]
+    fn apply_waking(&mut self, shared: &mut Shared, now: Instant, through: LogIndex, allowance: Allowance) -> Stop {
+        loop {
+            let (last, topics) = self.find_waking_entry(shared, through);
+            let stop = self.apply_short(shared, now, last, allowance);
+            if stop != Stop::Done {
+                return stop;
+            }
+            // The budget may have ended the usual checks before these.
+            topics.iter().for_each(|topic| self.wake_if_ready(shared, now, topic));
+            if last == through {
+                return Stop::Done;
+            } else if shared.applying.stint(&mut shared.scheduler, allowance).budget.is_spent() {
+                return Stop::Spent;
+            }
+        }
+    }
+
+    /// As [`Leading::apply`], up to a long entry.
     fn apply_short(&mut self, shared: &mut Shared, now: Instant, through: LogIndex, allowance: Allowance) -> Stop {
         let (used_before, first) = (self.replica.state.used_bytes(), self.replica.applied.index.next());
         let Leader { waiting, wait_queues, uncommitted, coherence, quorums, .. } = &mut *self.leader;

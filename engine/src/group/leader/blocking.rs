@@ -1,6 +1,7 @@
 //! Connects the [wait queues](super::wait_queues) to the log, the state and the table of waiters.
 
 use core::time::Duration;
+use std::collections::BTreeSet;
 
 use super::NewEntry;
 use super::applying::ANSWER_BYTES_PER_TURN;
@@ -17,8 +18,11 @@ use crate::machine::collections::waiting::{Holder, topic_of};
 use crate::machine::command::Command;
 use crate::machine::growth::growth_max;
 use crate::machine::module::Notice;
-use crate::protocol::entry::EntryKind;
+use crate::protocol::entry::{EntryKind, StoredEntries};
 use crate::storage::log::LogFull;
+
+/// How many entries are searched at a time for one that unblocks a next read. The budget may not last for them.
+const SEARCHED_LEN_MAX: u64 = 256;
 
 impl Leading<'_> {
     /// Submits a request that waits until a lease is free. The caller has checked the limits on writes.
@@ -156,14 +160,43 @@ impl Leading<'_> {
             return;
         }
         while let Some(awaited) = self.leader.wait_queues.take_recheck() {
-            if self.check_topic(shared, now, &awaited)
-                && let Awaited::Topic(_, key, topic) = awaited
-            {
-                self.wake(shared, now, &key, Some(&topic));
-            }
+            self.wake_if_ready(shared, now, &awaited);
             if !shared.scheduler.budget().spend(1) {
                 break;
             }
+        }
+    }
+
+    /// Returns the first unapplied entry that may unblock [next reads](crate::machine::collections::waiting::next_reads), and
+    /// their topics. If there are none, the entry is the last that was searched, and at most `through`.
+    pub(super) fn find_waking_entry(&self, shared: &Shared, through: LogIndex) -> (LogIndex, BTreeSet<Awaited>) {
+        let (applied, queues) = (self.replica.applied.index, &self.leader.wait_queues);
+        let mut topics = BTreeSet::new();
+        if !queues.has_next_reads() || through <= applied {
+            return (through, topics);
+        }
+        let last = through.min(LogIndex(applied.0 + SEARCHED_LEN_MAX));
+        let slices = self.replica.log.slices(&shared.pool, applied.next()..=last, usize::MAX);
+        for entry in slices.flat_map(StoredEntries::new) {
+            if entry.kind() == EntryKind::Command
+                && queues.has_reads_in(entry.slot())
+                && let Ok(write) = Command::decode(entry.body())
+                && !(planted::is(planted::collections::EFFECTS_WAKE_NO_ONE) && write.is_internal())
+            {
+                queues.find_next_reads(entry.slot(), &write, &mut topics);
+            }
+            if !topics.is_empty() {
+                return (entry.id().index, topics);
+            }
+        }
+        (last, topics)
+    }
+
+    pub(super) fn wake_if_ready(&mut self, shared: &mut Shared, now: Instant, awaited: &Awaited) {
+        if self.check_topic(shared, now, awaited)
+            && let Awaited::Topic(_, key, topic) = awaited
+        {
+            self.wake(shared, now, key, Some(topic));
         }
     }
 

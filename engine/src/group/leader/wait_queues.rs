@@ -26,7 +26,7 @@ use crate::base::time::{Instant, earlier};
 use crate::group::output::Token;
 use crate::group::waiting::{RETRY_AFTER, Waiter, WaiterKey};
 use crate::machine::carried::Carried;
-use crate::machine::collections::waiting::visit_changed;
+use crate::machine::collections::waiting::{NEXT_TOPIC, visit_changed};
 use crate::machine::command::{Change, Command, Op};
 use crate::machine::leases::lease::{LeaseChange, LeaseNews, LeaseVerb};
 use crate::machine::state::State;
@@ -45,6 +45,8 @@ pub(in crate::group) struct WaitQueues {
     queues: BTreeMap<Awaited, WaitQueue>,
     /// The queue of each waiter.
     awaited: BTreeMap<WaiterKey, Awaited>,
+    /// How many of the waiters are [next reads](crate::machine::collections::waiting::next_reads).
+    next_read_count: usize,
     /// By the index of their entry.
     called: IdMap<LogIndex, Called>,
     /// Leases that may have become free.
@@ -61,6 +63,7 @@ impl Empty for WaitQueues {
     const EMPTY: &'static Self = &Self {
         queues: BTreeMap::new(),
         awaited: BTreeMap::new(),
+        next_read_count: 0,
         called: IdMap::new(),
         freed: Vec::new(),
         retry_at: None,
@@ -74,12 +77,14 @@ impl WaitQueues {
     /// Queues a waiter at its position in the order of arrival.
     pub(super) fn add(&mut self, key: WaiterKey, awaited: Awaited) {
         self.queues.entry(awaited.clone()).or_default().waiting.insert(key);
+        self.next_read_count += usize::from(awaited.is_next_read());
         self.awaited.insert(key, awaited);
     }
 
     /// Removes a waiter from its queue, and returns what it waited for.
     pub(super) fn remove(&mut self, key: WaiterKey) -> Option<Awaited> {
         let awaited = self.awaited.remove(&key)?;
+        self.next_read_count -= usize::from(awaited.is_next_read());
         self.queues.get_mut(&awaited)?.waiting.remove(&key);
         self.remove_if_unused(&awaited);
         Some(awaited)
@@ -184,6 +189,31 @@ impl WaitQueues {
         self.rechecks.record(&self.queues, slot, Change::Key(stream), None);
     }
 
+    #[inline]
+    pub(super) fn has_next_reads(&self) -> bool {
+        self.next_read_count > 0
+    }
+
+    /// Whether a read is blocked on a key of `slot`.
+    pub(super) fn has_reads_in(&self, slot: Slot) -> bool {
+        let mut later = self.queues.range(Awaited::Topic(slot, Vec::new(), Vec::new())..);
+        later.next().is_some_and(|(awaited, _)| awaited.slot() == slot)
+    }
+
+    /// Adds the topics of the next reads of the streams to which a write may add entries.
+    pub(super) fn find_next_reads(&self, slot: Slot, write: &Command<'_>, found: &mut BTreeSet<Awaited>) {
+        if !write.executed().is_extension() {
+            return;
+        }
+        visit_changed(write, |change, consumer_group| {
+            if let (Change::Key(key), None) = (change, consumer_group) {
+                let later = self.queues.range(Awaited::Topic(slot, key.to_vec(), NEXT_TOPIC.to_vec())..);
+                let is_own = |it: &&Awaited| it.is_next_read() && matches!(it, Awaited::Topic(_, own, _) if own == key);
+                found.extend(later.map(|(awaited, _)| awaited).take_while(is_own).cloned());
+            }
+        });
+    }
+
     /// Takes the next topic that an applied write may have unblocked.
     pub(super) fn take_recheck(&mut self) -> Option<Awaited> {
         self.rechecks.take(&self.queues)
@@ -247,6 +277,10 @@ pub(super) enum Awaited {
 impl Awaited {
     pub(super) fn topic(key: &[u8], topic: Vec<u8>) -> Self {
         Self::Topic(slot_of(key), key.to_vec(), topic)
+    }
+
+    fn is_next_read(&self) -> bool {
+        matches!(self, Self::Topic(_, _, topic) if topic.starts_with(NEXT_TOPIC))
     }
 
     pub(super) fn slot(&self) -> Slot {

@@ -218,6 +218,12 @@ pub(in crate::machine) fn identifies(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| spec.identifies)
 }
 
+/// Whether it changes no entry of a stream. As in Redis, `WATCH` ignores it unless it creates the key.
+#[inline]
+pub(in crate::machine) fn keeps_watches(command: &Command<'_>) -> bool {
+    spec_of(command).is_some_and(|spec| spec.keeps_watches)
+}
+
 fn is_identifying(command: &Command<'_>) -> bool {
     Extension::of(command).is_some_and(|extension| extension.is_identifying())
 }

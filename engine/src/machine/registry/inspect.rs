@@ -58,7 +58,8 @@ impl<'a> Command<'a> {
         let own = if is_revised { own.max(FeatureVersion::V3) } else { own };
         let is_unlimited = Extension::of(&command).is_some_and(|extension| extension.is_unlimited());
         let own = if is_unlimited || transaction::is_long(&command) { own.max(FeatureVersion::V5) } else { own };
-        let has_mark = Extension::of(&command).is_some_and(|it| it.is_identifying() || it.reply_limit().is_some());
+        let has_mark = Extension::of(&command)
+            .is_some_and(|it| it.is_identifying() || it.is_unwatched() || it.reply_limit().is_some());
         let own = if has_mark || collections::is_long(&command) { own.max(FeatureVersion::V6) } else { own };
         let of_nested = |it: Self| if database::is_listing(&it) { FeatureVersion::V4 } else { it.min_version() };
         command.nested().map(of_nested).fold(own, Ord::max)

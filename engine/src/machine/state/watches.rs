@@ -6,19 +6,28 @@
 //! # Bounds
 //! One look-up for each key that the entry names. A flush looks at all watches.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::State;
 use crate::base::ids::Slot;
 use crate::machine::command::{Change, Command, Op};
+use crate::machine::extension::Extension;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::kv::digest_of_key;
 use crate::machine::read_through::Internal;
 use crate::machine::watches::WatchTable;
 
-/// The watched keys that an entry may change, and whether each existed before it.
+/// The watched keys that an entry may change, and what each was before it.
 #[derive(Debug)]
-pub(super) struct WatchedKeys(BTreeMap<(Slot, Key), bool>);
+pub(super) struct WatchedKeys(BTreeMap<(Slot, Key), Before>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Before {
+    Missing,
+    Present,
+    /// Present, and the entry has only unwatched writes to it.
+    Unwatched,
+}
 
 impl WatchedKeys {
     /// Finds them, before `command` is applied.
@@ -26,7 +35,8 @@ impl WatchedKeys {
         let (watches, executed, mut keys) = (state.watches(), command.executed(), BTreeMap::new());
         let mut add = |slot, key: &[u8]| {
             if watches.is_watched(slot, key) && state.kv.coverage().reaches(slot) {
-                keys.insert((slot, Key::new(key)), state.kv.item(key).is_some());
+                let before = if state.kv.item(key).is_some() { Before::Present } else { Before::Missing };
+                keys.insert((slot, Key::new(key)), before);
             }
         };
         let mut is_flush = false;
@@ -40,8 +50,13 @@ impl WatchedKeys {
         } else if let Some(Internal::Load) = Internal::of(command) {
             add(slot, command.key);
         }
-        for ((_, key), _) in keys.iter().filter(|(_, existed)| !**existed) {
-            state.kv.history_mut().track_missing(digest_of_key(key.as_bytes()));
+        let unwatched = if keys.is_empty() || is_flush { BTreeSet::new() } else { unwatched_keys(&executed) };
+        for ((_, key), before) in &mut keys {
+            if *before == Before::Missing {
+                state.kv.history_mut().track_missing(digest_of_key(key.as_bytes()));
+            } else if unwatched.contains(key.as_bytes()) {
+                *before = Before::Unwatched;
+            }
         }
         Self(keys)
     }
@@ -53,14 +68,33 @@ impl WatchedKeys {
         }
         let never_created = kv.history_mut().take_missing();
         modules.edit_one(|watches: &mut WatchTable| {
-            for ((slot, key), existed) in &self.0 {
+            for ((slot, key), before) in &self.0 {
                 let key = key.as_bytes();
                 let is_changed = match kv.item(key) {
-                    Some(_) => kv.changed_at(key) == kv.history().current(),
-                    None => *existed || !never_created.contains(&digest_of_key(key)) || !kv.covers(key),
+                    Some(_) => *before != Before::Unwatched && kv.changed_at(key) == kv.history().current(),
+                    None => {
+                        *before != Before::Missing || !never_created.contains(&digest_of_key(key)) || !kv.covers(key)
+                    }
                 };
                 if is_changed { watches.invalidate(*slot, key) } else { watches.resend(*slot, key) }
             }
         });
     }
+}
+
+/// Returns the keys to which a command has only unwatched writes.
+fn unwatched_keys<'a>(command: &Command<'a>) -> BTreeSet<&'a [u8]> {
+    let is_unwatched = |leaf: &Command<'_>| Extension::of(leaf).is_some_and(|extension| extension.is_unwatched());
+    let mut keys = BTreeSet::new();
+    command.for_each_leaf(&mut |leaf| keys.extend(is_unwatched(leaf).then_some(leaf.key)));
+    if !keys.is_empty() {
+        command.for_each_leaf(&mut |leaf| {
+            leaf.changes(|change| match change {
+                _ if is_unwatched(leaf) => {}
+                Change::Key(key) => _ = keys.remove(key),
+                Change::Slot | Change::Group => keys.clear(),
+            });
+        });
+    }
+    keys
 }

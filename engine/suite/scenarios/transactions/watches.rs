@@ -2,11 +2,14 @@
 
 use quorate_engine::Level;
 use quorate_engine::config::Config;
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{EntryId, GroupId, LogIndex, Slot};
 use quorate_engine::machine::command::{Command, Flags, Op};
+use quorate_engine::machine::custom::Machines;
 use quorate_engine::machine::watches::{WatchList, registered_at, request};
 use quorate_engine::output::Refusal;
 use quorate_engine::testing::cluster::{Cluster, End};
+use quorate_engine::testing::collections::command;
 
 use super::{X, Y, guarded, multi};
 use crate::support::{A, B, C, Calls, D, E, G, config, increment, items, ns, set, short_log, start, warm};
@@ -32,6 +35,30 @@ fn churn(cluster: &mut Cluster) {
         let pairs = items(keys.clone().flat_map(|key| [key, String::new()]));
         cluster.execute(Command { value: &pairs, ..Command::new(Op::SetMany, b"") });
         cluster.execute(Command { value: &items(keys), ..Command::new(Op::Delete, b"") });
+    }
+}
+
+#[test]
+fn an_acknowledgement_keeps_a_watch_from_feature_version_6() {
+    for (version, expected) in [(FeatureVersion::V5, "nil"), (FeatureVersion::V6, "[1]")] {
+        let mut cluster = Cluster::start_at_version(config(), Machines::default(), version);
+        cluster.run_for(5);
+        for line in ["xadd {t}x 1-1 f v", "xgroup|create {t}x g 0", "xreadgroup group g ann streams {t}x >"] {
+            cluster.submit(command(line).command());
+            cluster.run_for(5);
+        }
+        let watchers = watch::<2>(&mut cluster);
+        cluster.submit(command("xack {t}x g 1-1").command());
+        // The first transaction finds the write in flight, and the second is decided by another replica.
+        for seen in watchers {
+            let transaction = cluster.submit(guarded(seen).command());
+            cluster.run_for(5);
+            assert_eq!(cluster.told(transaction), expected, "version {version}");
+            cluster.execute(Command::new(Op::GetDelete, Y));
+            cluster.take_over(G, B);
+            cluster.run_for(300);
+        }
+        cluster.check();
     }
 }
 

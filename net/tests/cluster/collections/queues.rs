@@ -54,6 +54,150 @@ fn no_pipelined_command_overtakes_a_waiting_client() {
     }
 }
 
+/// The replies are those of Valkey 9.
+#[test]
+fn a_blocked_reader_gets_an_entry_that_the_next_command_removes() {
+    let cluster = with_long_timeout(Shape::three());
+    for node in ALL {
+        let writer = &mut cluster.connect(node);
+        for (streams, pipeline) in [
+            ("@s $", "ADD; XTRIM @s MAXLEN 0"),
+            ("@s $", "ADD; XDEL @s 5-1"),
+            ("@s $", "ADD; DEL @s"),
+            ("@s $", "ADD; PEXPIRE @s 0"),
+            ("@s $", "ADD; SET @s text"),
+            ("@s $", "ADD; FLUSHALL"),
+            ("@s 5-0", "XADD @s 4-1 f old; ADD; XADD @s MAXLEN 1 5-2 f new"),
+            ("@s $", "MULTI; ADD; EXEC; XTRIM @s MINID 6"),
+            (
+                "@s $",
+                "EVAL return(redis.call('xadd','@s','5-1','f','v')) 1 @s; EVAL return(redis.call('del','@s')) 1 @s",
+            ),
+            ("@other @s $ $", "ADD; XTRIM @s MAXLEN 0"),
+            ("@other @s $ $", "ADD; SET @s text"),
+        ] {
+            let tagged =
+                |text: &str| text.replace("XADD", "xadd").replace("ADD", "XADD @s 5-1 f v").replace('@', "{t}");
+            run(writer, "DEL {t}s");
+            let read = tagged(&format!("XREAD BLOCK 0 STREAMS {streams}"));
+            let readers = [1, 2].map(|count| wait_at(&cluster.resp(node), &read, count));
+            run(writer, &tagged(pipeline));
+            for mut reader in readers {
+                assert_eq!(show(&reader.receive()), "[[{t}s [[5-1 [f v]]]]]", "{streams}: {pipeline} at {node}");
+            }
+        }
+        run(writer, "DEL {t}s");
+        let mut readers = [(1, "COUNT 1 STREAMS {t}s $"), (2, "STREAMS {t}s $"), (3, "STREAMS {t}s {t}u $ $")]
+            .map(|(count, rest)| wait_at(&cluster.resp(node), &format!("XREAD BLOCK 0 {rest}"), count));
+        run(writer, "MULTI; XADD {t}s 1-1 f a; XADD {t}s 1-2 f b; XADD {t}u 1-1 f c; EXEC");
+        assert_eq!(
+            readers.each_mut().map(|reader| show(&reader.receive())),
+            [
+                "[[{t}s [[1-1 [f a]]]]]",
+                "[[{t}s [[1-1 [f a]] [1-2 [f b]]]]]",
+                "[[{t}s [[1-1 [f a]] [1-2 [f b]]]] [{t}u [[1-1 [f c]]]]]"
+            ]
+        );
+        run(writer, "DEL {t}u");
+    }
+    cluster.assert_equal(&ALL);
+}
+
+#[test]
+fn a_waiting_client_goes_before_a_flush_of_its_database() {
+    let cluster = with_long_timeout(Shape::three().standalone());
+    for node in ALL {
+        let writer = &mut Resp::connect(&cluster.standalone(node));
+        for (blocking, pipeline, reply) in [
+            ("BLPOP l 0", "RPUSH l x; FLUSHDB", "[l x]"),
+            ("BZPOPMIN z 0", "ZADD z 1 m; FLUSHALL", "[z m 1]"),
+            ("XREADGROUP GROUP g ann BLOCK 0 STREAMS x >", "XADD x 1-1 f v; FLUSHDB", "[[x [[1-1 [f v]]]]]"),
+            ("XREAD BLOCK 0 STREAMS x $", "XADD x 1-1 f v; FLUSHDB", "[[x [[1-1 [f v]]]]]"),
+        ] {
+            check(writer, &[("XGROUP CREATE x g 0 MKSTREAM", "OK")]);
+            let mut waiter = wait_at(&cluster.standalone(node), blocking, 1);
+            run(writer, pipeline);
+            assert_eq!(show(&waiter.receive()), reply, "{pipeline} at {node}");
+        }
+    }
+}
+
+/// The outcomes are those of Valkey 9.
+#[test]
+fn the_writes_of_consumer_groups_do_not_abort_a_watch() {
+    let cluster = Cluster::start(&Shape::three());
+    let (watcher, writer) = (&mut cluster.connect(1), &mut cluster.connect(2));
+    let (runs, aborts) = ("OK [1]", "OK nil");
+    for (write, outcome) in [
+        ("XACK s g 1-1", runs),
+        ("XCLAIM s g bob 0 1-1", runs),
+        ("XAUTOCLAIM s g bob 0 0", runs),
+        ("XREADGROUP GROUP g ann STREAMS s >", runs),
+        ("XREADGROUP GROUP g bob BLOCK 1 STREAMS s >", runs),
+        ("XREADGROUP GROUP g ann STREAMS s 0", runs),
+        ("XGROUP CREATE s h 0", runs),
+        ("XGROUP SETID s g $", runs),
+        ("XGROUP DESTROY s g", runs),
+        ("XGROUP CREATECONSUMER s g bob", runs),
+        ("XGROUP DELCONSUMER s g ann", runs),
+        ("XSETID s 9-9", runs),
+        ("MULTI; XACK s g 1-1; SET {s}other 1; EXEC", runs),
+        ("EVAL return(redis.call('xack','s','g','1-1')) 1 s", runs),
+        ("XACK s g 1-1; XDEL s 1-1", aborts),
+        ("XADD s 2-1 f v; XACK s g 1-1", aborts),
+        ("MULTI; XTRIM s MAXLEN 1; XACK s g 1-1; EXEC", aborts),
+        ("MULTI; DEL s; XGROUP CREATE s g 0 MKSTREAM; EXEC", aborts),
+    ] {
+        run(
+            writer,
+            "DEL s; XADD s 1-1 f v; XADD s 1-2 f v; XGROUP CREATE s g 0; XREADGROUP GROUP g ann COUNT 1 STREAMS s >",
+        );
+        check(watcher, &[("WATCH s", "OK")]);
+        assert!(!run(writer, write).starts_with('-'), "{write}");
+        assert_eq!(run(watcher, "MULTI; EXISTS s; EXEC"), outcome, "{write}");
+    }
+    check(watcher, &[("WATCH new", "OK")]);
+    check(writer, &[("XGROUP CREATE new g 0 MKSTREAM", "OK")]);
+    check(watcher, &[("MULTI; EXISTS new; EXEC", aborts)]);
+    cluster.assert_equal(&ALL);
+}
+
+#[test]
+fn the_client_list_names_the_last_command() {
+    let cluster = Cluster::start(&Shape::three().cpus(&[2, 1, 1]));
+    let observer = &mut Resp::connect(&cluster.resp_of_cpu(1, 0));
+    check(observer, &[("XGROUP CREATE x g 0 MKSTREAM", "OK")]);
+    assert!(run(observer, "CLIENT LIST").contains(" cmd=client|list "));
+    for cpu in [0, 1] {
+        for line in [
+            "BLPOP l 0",
+            "BRPOP l 0",
+            "BLMOVE l {l}2 LEFT LEFT 0",
+            "BRPOPLPUSH l {l}2 0",
+            "BLMPOP 0 1 l LEFT",
+            "BZPOPMIN z 0",
+            "BZPOPMAX z 0",
+            "BZMPOP 0 1 z MIN",
+            "XREAD BLOCK 0 STREAMS x $",
+            "XREADGROUP GROUP g ann BLOCK 0 STREAMS x >",
+        ] {
+            let mut waiter = wait_at(&cluster.resp_of_cpu(1, cpu), line, 1);
+            waiter.send(&["GET", "later"]);
+            let (name, list) = (line.split(' ').next().unwrap().to_lowercase(), run(observer, "CLIENT LIST FLAGS b"));
+            assert!(list.contains(&format!(" cmd={name} ")), "{line}: {list}");
+            check(observer, &[("CLIENT KILL FLAGS b", "1")]);
+        }
+        let idle = &mut Resp::connect(&cluster.resp_of_cpu(1, cpu));
+        let list = format!("CLIENT LIST ID {}", run(idle, "CLIENT ID"));
+        for (line, name) in
+            [("ZCARD z", " cmd=zcard "), ("GET k", " cmd=get "), ("XINFO GROUPS x", " cmd=xinfo|groups ")]
+        {
+            run(idle, line);
+            until(name, || run(observer, &list).contains(name).then_some(()));
+        }
+    }
+}
+
 #[test]
 fn idle_workers_share_the_jobs_wherever_they_are_connected() {
     let cluster = with_long_timeout(Shape::three());

@@ -8,7 +8,7 @@ use itertools::Itertools;
 use super::args::Args;
 use super::streams::records::{Appender, Stream};
 use super::streams::{self, KIND, StreamId};
-use super::waiting::{Blocking, StreamRead, topic_of};
+use super::waiting::{self, Blocking, StreamRead, topic_of};
 use super::{Source, collection_of, following, spec_of};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, items};
@@ -36,6 +36,8 @@ enum Form {
     Entries,
     /// The [condition](super::waiting) that a blocked `XREAD` waits for.
     Condition,
+    /// The same as a [next read](waiting::next_reads).
+    Next,
     /// See [`following`].
     Following,
 }
@@ -49,6 +51,8 @@ impl<'a> TailRead<'a> {
             (Form::Entries, id)
         } else if following::is_request(command) {
             (Form::Following, args.next()?)
+        } else if waiting::is_next_read(command) {
+            (Form::Next, args.nth(1)?)
         } else if spec.descriptor.blocks && args.next()? == b"after" {
             (Form::Condition, args.next()?)
         } else {
@@ -101,7 +105,7 @@ impl Tail<'_> {
         let TailRead { command, form, .. } = self.read;
         let must_wait = command.patience_ns() > 0
             && !self.has_unread()
-            && (form == Form::Condition || following::must_wait(self.scratch().view(), &command));
+            && (form != Form::Following || following::must_wait(self.scratch().view(), &command));
         must_wait.then(|| topic_of(&command))
     }
 
@@ -109,6 +113,7 @@ impl Tail<'_> {
         let command = &self.read.command;
         let outcome = match self.read.form {
             Form::Condition => return answer.count(if self.has_unread() { usize::MAX } else { 0 }),
+            Form::Next => waiting::read_next(Source { keys: self.keys, command }, self.scratch().view(), answer),
             Form::Following => following::read_from(self.scratch().view(), command, answer),
             Form::Entries => {
                 let scratch = self.scratch();

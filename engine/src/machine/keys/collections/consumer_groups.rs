@@ -86,7 +86,7 @@ const NEEDS_KEY: &str = "ERR The XGROUP subcommand requires the key to exist. No
     MKSTREAM option to create an empty stream automatically.";
 
 const fn of_group(spec: Spec) -> Spec {
-    spec.records(emit_group).names_keys(NamedKeys::Errors)
+    spec.records(emit_group).names_keys(NamedKeys::Errors).keeps_watches()
 }
 
 fn emit_group<'a>(command: &Command<'a>, emit: &mut Emit<'a, '_>) {

@@ -21,6 +21,7 @@ pub(super) struct Spec {
     pub(super) pops: bool,
     pub(super) takes_reply_limit: bool,
     pub(super) identifies: bool,
+    pub(super) keeps_watches: bool,
     pub(super) is_random: bool,
     pub(super) blocking: Option<Blocking>,
     /// In nanoseconds.
@@ -61,6 +62,7 @@ impl Spec {
             pops: false,
             takes_reply_limit: false,
             identifies: false,
+            keeps_watches: false,
             is_random: false,
             blocking: None,
             cost: None,
@@ -131,6 +133,11 @@ impl Spec {
     /// Marks a command that may give a stream its identity.
     pub(super) const fn identifies(self) -> Self {
         Self { identifies: true, ..self }
+    }
+
+    /// Marks a write that `WATCH` ignores.
+    pub(super) const fn keeps_watches(self) -> Self {
+        Self { keeps_watches: true, ..self }
     }
 
     pub(super) const fn random(self) -> Self {

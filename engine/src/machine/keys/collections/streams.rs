@@ -7,6 +7,7 @@ pub(in crate::machine) mod output;
 pub(super) mod records;
 
 use core::ops::Range;
+use std::borrow::Cow;
 
 use super::args::{Args, End, NO_SUCH_KEY, SYNTAX, arity};
 use super::spec::{Spec, elements_bytes};
@@ -38,7 +39,7 @@ pub(super) const SPECS: &[Spec] = &[
         .revised(),
     Spec::write("xtrim", trim).records(|trim, emit| emit_trimmed(trim, &Additions::parse(&mut Args::of(trim)), emit)),
     Spec::write("xdel", delete).operands(&["entry"]),
-    Spec::write("xsetid", set_id),
+    Spec::write("xsetid", set_id).keeps_watches(),
     Spec::read("xlen", |source, _, answer| source.get(KIND).map(|stream| answer.count(entry_count(stream)))),
     Spec::read("xrange", |source, args, answer| range(source, args, End::First, answer)),
     Spec::read("xrevrange", |source, args, answer| range(source, args, End::Last, answer)),
@@ -161,7 +162,7 @@ fn add(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>)
     } else if wanted.1 == Some(StreamId::ZERO) {
         return Err("ERR The ID specified in XADD must be greater than 0-0".into());
     }
-    let command = target.command;
+    let (command, mut generated) = (target.command, None);
     target.side_effect = target.edit(KIND, |collection| {
         check_room(collection, command)?;
         let stream = Stream::of(collection.view());
@@ -179,8 +180,12 @@ fn add(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>)
         appender.push(collection, id, itertools::Itertools::tuples(args));
         appender.finish(collection);
         id.write(answer);
+        generated = wanted.1.is_none().then_some(id);
         Ok((options.trim(collection) > 0).then_some(SideEffect::Trimmed))
     })?;
+    if let Some(id) = generated {
+        target.keys.history_mut().record_generated_id(id.halves());
+    }
     Ok(())
 }
 
@@ -195,12 +200,21 @@ fn check_room(stream: &OwnedCollection, add: &Command<'_>) -> Outcome {
     })
 }
 
-/// Emits each field of the entry. Its id is there as the client gave it.
+/// Emits each field of the entry. An id that ends in `*` is left for the feed to replace, because the command does not hold it.
 fn emit_added<'a>(add: &Command<'a>, emit: &mut Emit<'a, '_>) {
     let mut args = Args::of(add);
-    let (_, id) = (Additions::parse(&mut args), args.next().unwrap_or_default());
-    for (field, value) in itertools::Itertools::tuples(args) {
-        emit(Some(add.key), vec![("entry", id.into()), ("field", field.into()), ("value", value.into())]);
+    let (_, given) = (Additions::parse(&mut args), args.next().unwrap_or_default());
+    let id = StreamId::parse(given).map_or(Cow::from(given), |id| id.to_string().into_bytes().into());
+    let (count, text) = (args.len() / 2, |number: usize| Cow::from(number.to_string().into_bytes()));
+    for (index, (field, value)) in itertools::Itertools::tuples(args).enumerate() {
+        let details = vec![
+            ("entry", id.clone()),
+            ("field", field.into()),
+            ("value", value.into()),
+            ("field_index", text(index)),
+            ("field_count", text(count)),
+        ];
+        emit(Some(add.key), details);
     }
 }
 

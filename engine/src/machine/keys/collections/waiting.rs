@@ -2,6 +2,9 @@
 //!
 //! A command itself never blocks: it answers that there is nothing. Its *conditions* are blocking reads, each of which answers how
 //! many waiters one key can serve. A condition that names its [`Holder`] also reserves the key for these waiters.
+//!
+//! `XREAD` takes nothing, so it reserves nothing, and the next write may remove what has woken it. From feature version 6 its
+//! conditions are therefore [next reads](next_reads), which the leader answers with the entries as soon as they are added.
 
 use core::time::Duration;
 
@@ -9,16 +12,18 @@ use super::args::{Args, End, SYNTAX};
 use super::moves::Pop;
 use super::spec::Spec;
 use super::streams::records::Stream;
-use super::streams::{FIRST_READ, StreamId};
+use super::streams::{self, FIRST_READ, StreamId};
 use super::{Outcome, Source, build, collection_of, following, is_delivery, spec_of};
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{CpuId, NodeId};
 use crate::machine::answer::typed::{Token, Tokens};
 use crate::machine::answer::{Answer, AnswerSink};
-use crate::machine::command::{Change, Command};
+use crate::machine::command::{Change, Command, count_items};
+use crate::machine::database;
 use crate::machine::extension::{Encoded, evaluation};
-use crate::machine::keys::kv::{Kind, Kv};
+use crate::machine::keys::kv::{Collection, Kind, Kv};
 
-pub(super) const SPECS: &[Spec] = &[CONDITION, following::SPEC];
+pub(super) const SPECS: &[Spec] = &[CONDITION, following::SPEC, NEXT_READ];
 
 /// Takes the name of a type, or else `after` and an id, or `group` and its name. A [`Holder`] may follow, with its [`Listed`] waiters.
 const CONDITION: Spec = {
@@ -27,6 +32,17 @@ const CONDITION: Spec = {
     spec
 };
 const READY: &str = "ready";
+/// Takes [`NEXT_TOPIC`], an id and a count. Answers as `XREAD` does, but 0 if there is nothing.
+const NEXT_READ: Spec = {
+    let mut spec = Spec::read(NEXT, next).internal();
+    (spec.descriptor.blocks, spec.descriptor.since) = (true, FeatureVersion::V6);
+    spec.descriptor.is_valid =
+        Some(|read| count_items(read.arguments()) == Some(3) && Args::of(read).peek() == Some(NEXT_TOPIC));
+    spec
+};
+const NEXT: &str = "xread-next";
+/// What the topic of a [next read](next_reads) begins with.
+pub(crate) const NEXT_TOPIC: &[u8] = b"next";
 pub(super) const BLOCKED: &str = "blocked";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,6 +152,23 @@ pub(crate) fn conditions(command: &Command<'_>) -> Vec<Encoded> {
     conditions.unwrap_or_default()
 }
 
+/// Returns the conditions of an `XREAD` that answer with the entries of their streams. They need feature version 6.
+pub(crate) fn next_reads(command: &Command<'_>) -> Option<Vec<Encoded>> {
+    blocking_of(command).filter(|blocking| *blocking == Blocking::Read)?;
+    let read = StreamRead::parse(command, "xread").ok()?;
+    let count = i64::try_from(read.count).unwrap_or(0).to_string();
+    Some(read.streams().map(|(key, id)| build(NEXT, [key, NEXT_TOPIC, id, count.as_bytes()])).collect())
+}
+
+pub(crate) fn is_next_read(command: &Command<'_>) -> bool {
+    spec_of(command).is_some_and(|spec| spec.name == NEXT)
+}
+
+/// Whether the answer to an `XREAD` or a next read has entries.
+pub(crate) fn has_entries(answer: &[u8]) -> bool {
+    Tokens::of(answer).and_then(|mut tokens| tokens.next()).is_some_and(|first| !matches!(first, Token::NullArray))
+}
+
 /// The waiters of one CPU for one condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Holder {
@@ -151,7 +184,7 @@ impl Holder {
             [u64::from(self.node.0), u64::from(self.cpu.0), self.queue].into_iter().chain(waiters.map(Listed::pack));
         let name: Vec<[u8; 8]> = words.map(u64::to_le_bytes).collect();
         let args = [condition.key].into_iter().chain(Args::of(condition)).chain([name.as_flattened()]);
-        (Args::of(condition).peek()? != b"after").then(|| build(READY, args))
+        (!matches!(Args::of(condition).peek()?, b"after" | NEXT_TOPIC)).then(|| build(READY, args))
     }
 
     /// Returns the holder that a command names, if it is such a condition.
@@ -213,7 +246,11 @@ pub(crate) fn topic_of(condition: &Command<'_>) -> Vec<u8> {
 
 /// Returns how many arguments of a condition say what it waits for.
 fn topic_len(condition: &Command<'_>) -> usize {
-    if matches!(Args::of(condition).peek(), Some(b"list" | b"zset")) { 1 } else { 2 }
+    match Args::of(condition).peek() {
+        Some(b"list" | b"zset") => 1,
+        Some(NEXT_TOPIC) => 3,
+        _ => 2,
+    }
 }
 
 /// Returns the topic of a consumer group, if a command changes nothing of its streams but that group.
@@ -246,7 +283,7 @@ pub(crate) fn visit_taken<'a>(request: &Command<'a>, mut visit: impl FnMut(Optio
             let topic = group_topic(leaf);
             leaf.changes(|change| match change {
                 Change::Key(key) => visit(Some(key), topic.as_deref()),
-                Change::Slot if evaluation::is_script(leaf) => visit(None, None),
+                Change::Slot if evaluation::is_script(leaf) || database::is_flush(leaf) => visit(None, None),
                 Change::Slot | Change::Group => {}
             });
         }
@@ -347,13 +384,29 @@ fn ready(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcom
     ready_count(source).map(|count| answer.count(count))
 }
 
+fn next(source: Source<'_>, _: Args<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
+    read_next(source, source.get(Kind::Stream).unwrap_or(Collection::Missing(Kind::Stream)), answer)
+}
+
+/// Answers a next read from `stream`.
+pub(super) fn read_next(source: Source<'_>, stream: Collection<'_>, answer: &mut AnswerSink<'_>) -> Outcome {
+    let mut args = Args::of(source.command);
+    let (_, id, count) = (args.value()?, args.value()?, args.value()?);
+    if Stream::of(stream).entries_after(StreamId::parse(id)?).is_empty() {
+        answer.count(0);
+        return Ok(());
+    }
+    let read = build("xread", [&b"count"[..], count, b"streams", source.command.key, id]);
+    streams::read_from(Source { keys: source.keys, command: &read.command() }, |_| Ok(stream), answer)
+}
+
 /// As in Redis, a key of another type keeps clients waiting, but the readers of a group learn that it is gone.
 fn ready_count(Source { keys, command }: Source<'_>) -> Outcome<usize> {
     let (mut args, of) = (Args::of(command), |kind| collection_of(keys, command.key, kind).ok());
     Ok(match args.value()? {
         b"list" => of(Kind::List).map_or(0, |list| list.len()),
         b"zset" => of(Kind::SortedSet).map_or(0, |set| set.len()),
-        b"after" => {
+        b"after" | NEXT_TOPIC => {
             let after = StreamId::parse(args.value()?)?;
             if of(Kind::Stream).is_some_and(|it| !Stream::of(it).entries_after(after).is_empty()) {
                 usize::MAX
