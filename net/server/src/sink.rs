@@ -37,7 +37,7 @@ use crate::config::{DatabaseAddress, SinkSettings};
 use crate::context::Shared;
 use crate::context::exchange::SinkMessage;
 use crate::context::facts::Facts;
-use crate::context::sink_queue::{Job, Page, Refused, RefusedRow, Request, SinkQueue};
+use crate::context::sink_queue::{Findings, Job, Page, Refused, RefusedRow, Request, SinkQueue};
 use crate::io::clock;
 use crate::io::random::random_id;
 use crate::scheduler;
@@ -78,6 +78,11 @@ trait Database {
     /// Returns some of the keys that are set aside, to be written again.
     fn retries(&mut self) -> Result<Retries, String> {
         Ok(Retries::default())
+    }
+
+    /// Returns what is wrong with the table maps.
+    fn check_maps(&mut self) -> Result<Findings, String> {
+        Ok(Findings::default())
     }
 
     /// Returns how many keys of some slots are set aside, and the names of the first few.
@@ -323,6 +328,10 @@ impl Writer<'_> {
             Err(why) => return self.record_failure(why),
         };
         self.sink_queue().record_set_aside(count, why);
+        match database.check_maps() {
+            Ok(findings) => self.sink_queue().record_findings(findings),
+            Err(why) => return self.record_failure(why),
+        }
         for (cpu, group, key) in keys {
             self.shared.exchange.post_sink_message(cpu, SinkMessage::Again { group, key });
         }

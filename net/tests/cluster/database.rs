@@ -89,9 +89,18 @@ impl Database {
 
     /// Stops the server without a clean shutdown.
     pub(crate) fn crash(&mut self) {
+        self.end(Signal::SIGQUIT);
+    }
+
+    /// Stops the server with a fast shutdown.
+    pub(crate) fn stop(&mut self) {
+        self.end(Signal::SIGINT);
+    }
+
+    fn end(&mut self, signal: Signal) {
         let mut server = self.server.take().expect("it runs");
         let pid = Pid::from_raw(i32::try_from(server.id()).expect("31 bits"));
-        kill(pid, Signal::SIGQUIT).expect("it runs");
+        kill(pid, signal).expect("it runs");
         server.wait().expect("it is ours");
     }
 

@@ -1,6 +1,7 @@
 //! Read-through keys: a cluster as a cache of a PostgreSQL database that holds the truth.
 
 mod acceptance;
+mod costs;
 mod expiry;
 mod invalidation;
 mod passing;

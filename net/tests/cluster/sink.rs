@@ -2,8 +2,10 @@
 
 mod audit;
 mod connections;
+mod counting;
 mod cutovers;
 mod formats;
+mod map_checks;
 mod refusals;
 mod restore;
 mod second_writer;

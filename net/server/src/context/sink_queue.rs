@@ -117,6 +117,16 @@ pub(crate) struct SinkStatus {
     pub(crate) set_aside_why: String,
     /// How many keys were set aside when their groups were loaded.
     stale_count: u64,
+    pub(crate) findings: Findings,
+}
+
+/// What the last check has found wrong with the tables. Each text names its map or table.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Findings {
+    /// Why maps cannot be written at all.
+    pub(crate) refusals: Vec<String>,
+    /// Which other writes will fail, or may be lost.
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Whether the database answers.
@@ -233,6 +243,7 @@ impl SinkQueue {
             State::Failing { since, .. } => format!("has been failing for {} s", clock::now().since(since).as_secs()),
             _ if lag > LAG_MAX => format!("is {} s behind", lag.as_secs()),
             _ if board.set_aside_count > 0 => format!("has rows set aside: {}", board.set_aside_count),
+            _ if !board.findings.refusals.is_empty() => String::from("refuses a table map"),
             State::Idle | State::Connected => return None,
         };
         Some(format!("the sink {what}; see SINK STATUS"))
@@ -311,6 +322,18 @@ impl SinkQueue {
             tracing::warn!(count, why, "rows are set aside and will be retried; quorate.set_aside lists them");
         }
         (board.set_aside_count, board.set_aside_why) = (count, why);
+    }
+
+    /// Logs the findings that are new.
+    pub(crate) fn record_findings(&self, findings: Findings) {
+        let known = &mut self.board.lock().findings;
+        for why in findings.refusals.iter().filter(|why| !known.refusals.contains(why)) {
+            tracing::error!(why, "a table map is refused, because it cannot be written");
+        }
+        for why in findings.warnings.iter().filter(|why| !known.warnings.contains(why)) {
+            tracing::warn!(why, "a table of the sink cannot take or keep every write");
+        }
+        *known = findings;
     }
 
     pub(crate) fn record_stale(&self, count: u64) {

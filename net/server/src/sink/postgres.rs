@@ -23,6 +23,7 @@ mod connect;
 mod dependencies;
 mod hosts;
 mod installation;
+mod map_check;
 mod marks;
 mod obstacles;
 mod purge;
@@ -51,12 +52,14 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Config};
 
 use crate::config::table_map::TableMap;
+use crate::context::sink_queue::Findings;
 
 use super::copies::Age;
 use super::{ANSWER_WITHIN, Database, Done, PAGE_ROWS_MAX, Page, RefusedRow, Request, Retries, WRITE_WITHIN};
 
 use hosts::connect;
 use installation::Installation;
+use map_check::MapCheck;
 use purge::Purge;
 pub(super) use read_through::{CachedKeys, Found, LOCK_POLL_EVERY};
 use read_through::{KEY_BYTES, ReadThrough};
@@ -107,6 +110,8 @@ enum Error {
          the table quorate.read_through"
     )]
     MissingPattern { pattern: String },
+    #[error("the map {map} needs a unique index on its key columns, or its keys in sink.read_only: {why}")]
+    NotUnique { map: String, why: String },
     #[error("a mapped table was altered during the transaction")]
     Altered,
     #[error("it has not accepted this cluster as its writer yet; see SINK STATUS")]
@@ -135,6 +140,7 @@ struct Session {
     installation: Installation,
     set_aside: SetAside,
     purge: Purge,
+    map_check: MapCheck,
 }
 
 /// One row of `quorate.groups`.
@@ -219,9 +225,9 @@ impl Postgres {
         let (client, server) = block_on(&runtime, hosts::total_timeout(&self.address), connect(&self.address, None))?;
         let (wanted, installation) = (self.wanted.clone(), Installation::new(&self.tables));
         let read_through = ReadThrough::new(&self.read_through, &wanted);
-        let (set_aside, purge) = (SetAside::default(), Purge::default());
+        let (set_aside, purge, map_check) = (SetAside::default(), Purge::default(), MapCheck::new(&self.tables));
         self.connection = Some((
-            Session { client, history, wanted, partitions, read_through, installation, set_aside, purge },
+            Session { client, history, wanted, partitions, read_through, installation, set_aside, purge, map_check },
             runtime,
             server,
         ));
@@ -281,6 +287,11 @@ impl Database for Postgres {
 
     fn retries(&mut self) -> Result<Retries, String> {
         self.run(ANSWER_WITHIN, async |session| Ok(session.set_aside.poll(&session.client).await?))
+    }
+
+    fn check_maps(&mut self) -> Result<Findings, String> {
+        let maps = self.tables.clone();
+        self.run(ANSWER_WITHIN, async |it| Ok(it.map_check.poll(&it.client, &maps, &it.read_through).await?))
     }
 
     fn stale_keys(&mut self, slots: SlotRange) -> Result<(u64, Vec<String>), String> {

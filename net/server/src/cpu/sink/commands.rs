@@ -114,7 +114,7 @@ fn add_metrics(scrape: &Scrape<'_>, page: &mut Page) {
 fn write_status(settings: &SinkSettings, sink_queue: &SinkQueue, out: &mut Encoder<'_, Vec<u8>>) {
     let board = sink_queue.board();
     let groups = sink_queue.progress();
-    out.map(13);
+    out.map(14);
     let text = |out: &mut Encoder<'_, Vec<u8>>, name: &str, value: &str| {
         out.text(name);
         out.text(value);
@@ -159,11 +159,18 @@ fn write_status(settings: &SinkSettings, sink_queue: &SinkQueue, out: &mut Encod
     }
     out.text("lossy_rollbacks");
     out.count(sink_queue.loads.counters.lossy_rollbacks.load(Relaxed));
+    out.text("warnings");
+    out.array(board.findings.warnings.len());
+    board.findings.warnings.iter().for_each(|why| out.text(why));
 }
 
 /// Summarizes the state of the sink.
 fn state_of(board: &SinkStatus, groups: &[Progress]) -> String {
     let foreign = groups.iter().filter(|group| group.state == Stage::Foreign).count();
+    let set_aside =
+        (board.set_aside_count > 0).then(|| format!("{} set aside: {}", board.set_aside_count, board.set_aside_why));
+    let refusals = board.findings.refusals.iter().map(|why| format!("refuses the map {why}"));
+    let faults: Vec<String> = set_aside.into_iter().chain(refusals).collect();
     match &board.state {
         _ if board.is_paused => String::from("paused: run SINK RESUME to continue"),
         State::Failing { since, why } => {
@@ -173,7 +180,7 @@ fn state_of(board: &SinkStatus, groups: &[Progress]) -> String {
             "holds rows of {foreign} groups that this cluster has lost or never had: restore them with `quorate sink \
              load`, or discard them with SINK OVERWRITE"
         ),
-        _ if board.set_aside_count > 0 => format!("{} set aside: {}", board.set_aside_count, board.set_aside_why),
+        _ if !faults.is_empty() => faults.join("; "),
         State::Idle => String::from("idle"),
         State::Connected => String::from("connected"),
     }

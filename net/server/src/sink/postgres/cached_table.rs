@@ -1,17 +1,24 @@
 //! The statements that read and write a user's table for read-through keys.
 //!
 //! The table holds the truth, so these keys have no row in `quorate.keys`. A row has one key, the one that spells its id as
-//! PostgreSQL prints it: two keys would be two copies that disagree. Keys and values are always parameters.
+//! PostgreSQL prints it: two keys would be two copies that disagree. Keys and values are parameters.
+//!
+//! A plain table is joined with the keys. A view or a partitioned table also needs its ids as constants, which PostgreSQL
+//! parses and quotes in an earlier query. Only a constant spares it from planning and locking every partition, and only an
+//! equality with one reaches all tables of a view that groups and joins.
 
-use quorate_engine::machine::stored::StoredValue;
+use quorate_engine::machine::stored::{Stored, StoredValue};
 use quorate_engine::sink::Unstored;
+use quorate_engine::time::Instant;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error};
 
 use super::tables::{
-    self, Column, DELETE_SKIPPED, PAIRS_MAX, empty_row, listed, literal, object, printed, quoted, sources, sources_as,
+    self, Column, DELETE_SKIPPED, GENERATED, PAIRS_MAX, empty_row, inserted, listed, literal, object, printed, quoted,
+    sources, sources_as, table_oid,
 };
 use crate::config::table_map::TableMap;
+use crate::io::clock;
 
 /// What the statements call. An id that does not fit its column gives a row of NULLs, which matches nothing.
 pub(super) const FUNCTIONS: &str = "
@@ -21,38 +28,143 @@ pub(super) const FUNCTIONS: &str = "
     CREATE OR REPLACE FUNCTION quorate.require(holds boolean, why text) RETURNS boolean LANGUAGE plpgsql AS $$
         BEGIN IF holds THEN RETURN true; END IF; RAISE data_exception USING MESSAGE = why; END $$";
 
+/// Takes a table and the columns of an insert. What a view accepts is not in the catalogue.
+const KIND: &str = concat!(
+    "SELECT relkind IN ('r', 'm') AND NOT relhassubclass, relkind <> 'v' AND NOT EXISTS (SELECT FROM pg_attribute
+        WHERE attrelid = c.oid AND attname = ANY($2)
+            AND (attgenerated <> '' OR NOT has_column_privilege(attrelid, attnum, 'INSERT')))
+    FROM pg_class c WHERE c.oid = ",
+    table_oid!("$1")
+);
 const RESPELLED: &str = "'the key does not spell its id as PostgreSQL prints it, such as 7 for 007'";
+/// The rows that [`update`] has not found.
+const MISSING: &str = r#"FROM "new rows" AS made WHERE "the key" NOT IN (SELECT "the key" FROM "old rows")"#;
 const UPDATE_SKIPPED: &str = "'row security or a trigger has skipped the update; allow it, or change the row by SQL'";
 
 /// A mapped table.
 #[derive(Debug)]
 pub(super) struct CachedTable {
     pub(super) map: TableMap,
-    /// Takes keys, and returns each with its string as `bytea` or its hash as JSON text.
-    pub(super) select: String,
+    pub(super) described_at: Instant,
     columns: Vec<Column>,
+    /// Whether it stores all its rows itself.
+    is_plain: bool,
+    /// Whether an insert is known to be allowed. If not, one without rows might fail too.
+    may_insert: bool,
     /// The end of a query that takes keys, and matches their rows as `held`.
     of_keys: String,
 }
 
 impl CachedTable {
     pub(super) async fn describe(client: &Client, map: &TableMap) -> Result<Self, Error> {
-        let (table, columns) = (tables::table(map), tables::columns(client, map).await?);
-        let is_its_row = format!("{} AND came.key = {}", is_same_row(map), printed(map, "held"));
-        let of_keys = format!("{} WHERE {is_its_row}", typed_keys(map));
-        let select = format!("SELECT came.key, {} FROM {table} AS held, {of_keys}", value(&columns));
-        Ok(Self { map: map.clone(), select, columns, of_keys })
+        let (map, columns) = (tables::resolve(client, map).await?, tables::columns(client, map).await?);
+        let names: Vec<&String> = inserted(&map, &columns).collect();
+        let kind =
+            client.query_typed_opt(KIND, &[(&tables::table(&map), Type::TEXT), (&names, Type::TEXT_ARRAY)]).await?;
+        // The query for a plain table has the clearer error if it is missing.
+        let (is_plain, may_insert) = kind.map_or((true, false), |row| (row.get(0), row.get(1)));
+        let is_its_row = format!("{} AND came.key = {}", is_same_row(&map), printed(&map, "held"));
+        let of_keys = format!("{} WHERE {is_its_row}", typed_keys(&map));
+        Ok(Self { map, described_at: clock::now(), columns, is_plain, may_insert, of_keys })
     }
 
-    /// Returns the positions of the columns to write.
-    pub(super) fn positions(&self, unstored: &Unstored) -> Vec<usize> {
-        (0..self.columns.len()).filter(|at| unstored.has(self.columns[*at].name.as_bytes())).collect()
+    /// Returns the query that takes these keys, and returns each with its string as `bytea` or its hash as JSON text.
+    pub(super) async fn select(&self, client: &Client, keys: &[&str]) -> Result<String, Error> {
+        let (table, value) = (tables::table(&self.map), value(&self.columns));
+        if self.is_plain {
+            return Ok(format!("SELECT came.key, {value} FROM {table} AS held, {}", self.of_keys));
+        }
+        let printed = printed(&self.map, "held");
+        let mut selects = Vec::new();
+        for (number, id) in self.constants(client, keys).await? {
+            let is_it = self.map.key_columns().zip(id).map(|(name, part)| format!("held.{} = {part}", quoted(name)));
+            let (key, is_it) = (format!("($1)[{number}]"), is_it.collect::<Vec<_>>().join(" AND "));
+            // The key is compared outside, where it cannot mislead the planner.
+            selects.push(format!(
+                "SELECT * FROM (SELECT {printed}, {value} FROM {table} AS held WHERE {is_it} OFFSET 0)
+                    AS one(key, string, fields) WHERE key = {key}"
+            ));
+        }
+        if selects.is_empty() {
+            selects.push(format!("SELECT {printed}, {value} FROM {table} AS held WHERE false"));
+        }
+        Ok(selects.join(" UNION ALL "))
     }
 
-    /// Returns the statement that updates the columns at these positions, or inserts all. It takes arrays of keys, texts, binary
-    /// strings and hashes.
-    pub(super) fn put(&self, written: &[usize]) -> String {
-        put(&self.map, &self.columns, written)
+    /// Returns the keys whose ids fit their columns: the number of each, from 1, and a constant for each column.
+    async fn constants(&self, client: &Client, keys: &[&str]) -> Result<Vec<(i64, Vec<String>)>, Error> {
+        let (map, table) = (&self.map, tables::table(&self.map));
+        let parts = map.key_columns().map(|name| format!("quote_literal(made.{}::text)", quoted(name)));
+        let query = format!(
+            "SELECT came.number, ARRAY[{}] FROM unnest($1) WITH ORDINALITY AS came(key, number), {}",
+            parts.collect::<Vec<_>>().join(", "),
+            parsed_id(map)
+        );
+        // `coalesce` gives a literal the type of its column without naming that, and is gone before the query is planned.
+        let constant = |(name, part): (&String, Option<&str>)| {
+            Some(format!("coalesce({}, (NULL::{table}).{})", part?, quoted(name)))
+        };
+        let mut ids = Vec::new();
+        for row in client.query_typed(&query, &[(&keys, Type::TEXT_ARRAY)]).await? {
+            let (number, parts): (i64, Vec<Option<&str>>) = (row.try_get(0)?, row.try_get(1)?);
+            let id: Option<Vec<String>> = map.key_columns().zip(parts).map(constant).collect();
+            ids.extend(id.map(|id| (number, id)));
+        }
+        Ok(ids)
+    }
+
+    /// Returns the end of a condition that keeps a write to the partitions of these keys.
+    async fn and_is_among(&self, client: &Client, keys: &[&str]) -> Result<String, Error> {
+        if self.is_plain {
+            return Ok(String::new());
+        }
+        let ids = self.constants(client, keys).await?;
+        let lists = self.map.key_columns().enumerate().map(|(at, name)| {
+            let parts: Vec<&str> = ids.iter().map(|(_, id)| id[at].as_str()).collect();
+            format!(" AND held.{} IN ({})", quoted(name), parts.join(", "))
+        });
+        Ok(if ids.is_empty() { String::from(" AND false") } else { lists.collect() })
+    }
+
+    /// Returns the positions of the columns to write. Refuses a write to a generated column; a copy merely has its old value.
+    pub(super) fn positions(&self, unstored: &Unstored, stored: Option<&Stored>) -> Result<Vec<usize>, &'static str> {
+        let positions = (0..self.columns.len()).filter(|at| unstored.has(self.columns[*at].name.as_bytes()));
+        // No stored field has this name.
+        let is_whole = unstored.has(b"\0");
+        let is_set = |column: &Column| match stored.map(|stored| &stored.value) {
+            Some(StoredValue::Hash(fields)) => {
+                !is_whole && fields.iter().any(|(field, _)| field == column.name.as_bytes())
+            }
+            value => value.is_some(),
+        };
+        if positions.clone().any(|at| self.columns[at].is_generated && is_set(&self.columns[at])) {
+            return Err(GENERATED);
+        }
+        Ok(positions.collect())
+    }
+
+    /// Updates the columns at these positions, or inserts all. `values` has arrays of `keys`, texts, binary strings and hashes.
+    pub(super) async fn put(
+        &self,
+        client: &Client,
+        keys: &[&str],
+        written: &[usize],
+        values: &[(&(dyn ToSql + Sync), Type)],
+    ) -> Result<(), Error> {
+        let (map, columns) = (&self.map, self.columns.as_slice());
+        let is_its_row = is_same_row(map) + &self.and_is_among(client, keys).await?;
+        let mut with = update(map, columns, written, &is_its_row);
+        if !self.may_insert {
+            if client.execute_typed(&format!("{with} SELECT {MISSING}"), values).await? == 0 {
+                return Ok(());
+            }
+            with = update(map, columns, &[], &is_its_row);
+        }
+        let (table, names) = (tables::table(map), listed(inserted(map, columns)));
+        let cell = |name: &String| or_default(cell(columns, name), columns.iter().find(|column| column.name == *name));
+        let cells = inserted(map, columns).map(cell).collect::<Vec<_>>().join(", ");
+        let insert = format!("{with} INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE SELECT {cells} {MISSING}");
+        client.execute_typed(&insert, values).await.map(drop)
     }
 
     /// Deletes the rows of keys that have lost the columns at these positions, and have none left. A row in which another program
@@ -65,12 +177,14 @@ impl CachedTable {
         };
         let (removed, has_others) = (names(true), has_value(&names(false)));
         let has_removed = if self.columns.is_empty() { String::from("true") } else { has_value(&removed) };
-        let rows = format!("{of_keys} AND {has_removed}");
+        let rows = format!("{of_keys}{} AND {has_removed}", self.and_is_among(client, keys).await?);
         let values: [(&(dyn ToSql + Sync), Type); 1] = [(&keys, Type::TEXT_ARRAY)];
         let delete = format!("DELETE FROM {table} AS held USING {rows} AND NOT {has_others}");
         let mut count = client.execute_typed(&delete, &values).await?;
-        if count < keys.len() as u64 && (1..self.columns.len()).contains(&removed.len()) {
-            let set = removed.join(" = NULL, ");
+        let cleared = written.iter().map(|at| &self.columns[*at]).filter(|column| !column.is_generated);
+        let cleared: Vec<String> = cleared.map(|column| quoted(&column.name)).collect();
+        if count < keys.len() as u64 && !cleared.is_empty() && removed.len() < self.columns.len() {
+            let set = cleared.join(" = NULL, ");
             let update = format!("UPDATE {table} AS held SET {set} = NULL FROM {rows} AND {has_others}");
             count += client.execute_typed(&update, &values).await?;
         }
@@ -97,8 +211,11 @@ impl CachedTable {
 
 /// Returns the `FROM` items that take keys as `came`, and parse their ids as `made`.
 pub(super) fn typed_keys(map: &TableMap) -> String {
-    let id = object(map, "came", std::iter::empty());
-    format!("unnest($1) AS came(key), quorate.try_populate({}, {id}) AS made", empty_row(map))
+    format!("unnest($1) AS came(key), {}", parsed_id(map))
+}
+
+fn parsed_id(map: &TableMap) -> String {
+    format!("quorate.try_populate({}, {}) AS made", empty_row(map), object(map, "came", std::iter::empty()))
 }
 
 pub(super) fn is_same_row(map: &TableMap) -> String {
@@ -139,12 +256,20 @@ fn or_default(cell: String, column: Option<&Column>) -> String {
     }
 }
 
-/// Updates before it inserts: an upsert would fail on an unmapped column that is `NOT NULL`, even if the row exists. Names with
-/// a space cannot be those of a mapped table or column.
+/// Returns a column of the row `made` from [`update`].
+fn cell(columns: &[Column], name: &str) -> String {
+    match columns.iter().position(|column| column.is_json && column.name == name) {
+        Some(at) => format!(r#"made."json {at}""#),
+        None => format!("made.{}", quoted(name)),
+    }
+}
+
+/// Returns the `WITH` clause that updates the rows before an insert: an upsert would fail on an unmapped column that is
+/// `NOT NULL`, even if the row exists. Names with a space cannot be those of a mapped table or column.
 ///
 /// A trigger may skip an update that changes nothing, so a row that was not updated may still exist.
-fn put(map: &TableMap, columns: &[Column], written: &[usize]) -> String {
-    let (table, all, is_same_row) = (tables::table(map), listed(map.columns.iter()), is_same_row(map));
+fn update(map: &TableMap, columns: &[Column], written: &[usize], is_same_row: &str) -> String {
+    let table = tables::table(map);
     let row = format!("jsonb_populate_record({}, {})", empty_row(map), object(map, "came", sources(columns)));
     let is_storable = match columns {
         [Column { is_binary: false, .. }] => "came.bytes IS NULL",
@@ -155,14 +280,10 @@ fn put(map: &TableMap, columns: &[Column], written: &[usize]) -> String {
     // These bypass the record, in which a JSON `null` would become NULL, and a `json` column would be reformatted.
     let jsons = sources_as(columns, "json").enumerate().filter(|(at, _)| columns[*at].is_json);
     let jsons = jsons.map(|(at, (_, source))| format!(r#", {source} AS "json {at}""#)).collect::<Vec<_>>().concat();
-    let cell = |name: &String| match columns.iter().position(|column| column.is_json && column.name == *name) {
-        Some(at) => format!(r#"made."json {at}""#),
-        None => format!("made.{}", quoted(name)),
-    };
+    let cell = |name: &String| cell(columns, name);
     let column = |name: &String| columns.iter().find(|column| column.name == *name);
     let updated = |name: &String| or_default(cell(name), column(name).filter(|column| column.is_required));
-    let cells = map.columns.iter().map(|name| or_default(cell(name), column(name))).collect::<Vec<_>>().join(", ");
-    let written = || written.iter().map(|at| &columns[*at].name);
+    let written = || written.iter().map(|at| &columns[*at]).filter(|it| !it.is_generated).map(|it| &it.name);
     let set: Vec<String> = written().map(|name| format!("{} = {}", quoted(name), updated(name))).collect();
     let found = format!(r#"FROM {table} AS held, "new rows" AS made WHERE {is_same_row}"#);
     let existing = if set.is_empty() {
@@ -188,9 +309,7 @@ fn put(map: &TableMap, columns: &[Column], written: &[usize]) -> String {
             FROM unnest($1, $2, $3, $4::jsonb[]) AS came(key, value, bytes, fields), {row} AS made
             WHERE quorate.require(came.key = {}, {RESPELLED}) AND quorate.require({is_storable},
                 'the value is not UTF-8 or contains NUL; map it to a bytea column')
-        ), {existing}
-        INSERT INTO {table} ({all}) OVERRIDING SYSTEM VALUE
-        SELECT {cells} FROM "new rows" AS made WHERE "the key" NOT IN (SELECT "the key" FROM "old rows")"#,
+        ), {existing}"#,
         printed(map, "made"),
     )
 }

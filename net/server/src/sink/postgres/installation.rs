@@ -14,9 +14,10 @@ use super::{Error, column, schema, tables};
 use crate::config::table_map::TableMap;
 
 const CATALOGUE: &str = concat!("SELECT
-    ARRAY(SELECT concat_ws(' ', attname, atttypid, attnotnull,
+    ARRAY(SELECT concat_ws(' ', attname, atttypid, attnotnull, attgenerated, attidentity, relkind, relhassubclass,
+            has_column_privilege(attrelid, attnum, 'INSERT'),
             (SELECT pg_get_expr(adbin, 0) FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum AND attgenerated = ''))
-        FROM pg_attribute
+        FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
         WHERE attrelid = ANY(ARRAY(SELECT ", tables::table_oid!("name"), " FROM unnest($1) AS t(name))) ORDER BY attrelid, attnum)::text,
     ARRAY(SELECT (SELECT p.xmin::text FROM pg_proc p WHERE p.oid = tgfoid) FROM pg_trigger
         WHERE tgrelid = 'quorate.keys'::regclass ORDER BY tgname)::text");
@@ -27,6 +28,8 @@ pub(super) const HAS_MAP: &str = "strpos(g.wanted, '; ' || m.map) > 0";
 
 #[derive(Debug)]
 pub(super) struct Installation {
+    configured: Vec<TableMap>,
+    /// The same, [resolved](tables::resolve) once they are installed.
     maps: Vec<TableMap>,
     /// What the statements and triggers were made for.
     catalogue: Option<Catalogue>,
@@ -45,6 +48,7 @@ struct Catalogue {
 impl Installation {
     pub(super) fn new(maps: &[TableMap]) -> Self {
         Self {
+            configured: maps.to_vec(),
             maps: maps.to_vec(),
             catalogue: None,
             is_committed: false,
@@ -69,7 +73,10 @@ impl Installation {
     pub(super) async fn install(&mut self, client: &Client, read_through: &mut ReadThrough) -> Result<(), Error> {
         if !self.is_committed {
             let columns = self.read_catalogue(client).await?.columns;
-            schema::install(client, &self.maps, self.others, read_through).await?;
+            schema::install(client, &self.configured, self.others, read_through).await?;
+            for (map, configured) in self.maps.iter_mut().zip(&self.configured) {
+                *map = tables::resolve(client, configured).await?;
+            }
             read_through.describe(client, &self.maps).await?;
             // A row that a full copy has left over may come without another call of `find_filled`.
             self.read_filled(client).await?;
@@ -131,7 +138,8 @@ impl Installation {
         if self.maps.is_empty() {
             return Ok(Catalogue::default());
         }
-        let row = client.query_typed_one(CATALOGUE, &[(&column(&self.maps, tables::table), Type::TEXT_ARRAY)]).await?;
+        let names = column(&self.configured, tables::table);
+        let row = client.query_typed_one(CATALOGUE, &[(&names, Type::TEXT_ARRAY)]).await?;
         Ok(Catalogue { columns: row.try_get(0)?, triggers: row.try_get(1)? })
     }
 }

@@ -21,13 +21,17 @@ use super::cached_table::CachedTable;
 use super::schema::{FORMAT, READ_THROUGH_FORMAT};
 use super::{Error, Session, decode_hash, signed, text};
 use crate::config::table_map::TableMap;
+use crate::io::clock;
 
 pub(super) const NO_SLOT: i32 = -1;
 /// The key with one character per byte, as globs see it.
 pub(super) const KEY_BYTES: &str = "convert_from(convert_to(key, 'UTF8'), 'LATIN1')";
 
-/// Precedes [`ReadThrough::load`], so that the transaction waits for no table and survives its errors.
-pub(super) const BEGIN_TABLES: &str = "SET LOCAL lock_timeout = 2; SAVEPOINT loads";
+/// Precedes [`ReadThrough::load`], so that the transaction waits for no table and survives its errors. The costs of a batch
+/// add up, so PostgreSQL might compile one whose lookups it would never compile alone.
+pub(super) const BEGIN_TABLES: &str = "SET LOCAL lock_timeout = 2; SET LOCAL jit = off; SAVEPOINT loads";
+/// How long loads rely on the description of a table. A migration may replace it with a view or a partitioned table.
+const DESCRIBE_EVERY: Duration = Duration::from_secs(1);
 /// How often loads try a locked table.
 pub(in crate::sink) const LOCK_POLL_EVERY: Duration = Duration::from_millis(50);
 
@@ -136,6 +140,11 @@ impl ReadThrough {
         glob::matches_any(&self.patterns, key.as_bytes())
     }
 
+    /// Whether all keys of a map are read-through.
+    pub(super) fn covers(&self, map: &TableMap) -> bool {
+        map.is_within(&self.patterns)
+    }
+
     /// Whether a key was read-through, and stored as such, before the settings last changed.
     pub(super) fn had(&self, key: &[u8]) -> bool {
         glob::matches_any(&self.old_patterns, key)
@@ -167,7 +176,7 @@ impl ReadThrough {
         json.len() + 2 * fields.len() > self.bytes_max
     }
 
-    /// Looks keys up with one query per table. The result is in their order.
+    /// Looks keys up table by table. The result is in their order.
     pub(super) async fn load(&mut self, client: &Client, keys: &[&[u8]]) -> Result<Vec<Found>, Error> {
         let mut by_table: FlatMap<Option<usize>, Vec<&str>> = FlatMap::new();
         // A key that is not text has no row.
@@ -182,12 +191,7 @@ impl ReadThrough {
             }
             keys.sort_unstable();
             keys.dedup();
-            let query = bounded(table.map_or(SELECT_KEYS, |table| self.tables[table].select.as_str()));
-            let ends_at = if self.expires_rows(table) { ENDS_AT_US } else { "NULL::bigint" };
-            let query = format!("SELECT *, {ends_at} FROM ({query}) AS loaded");
-            let values: [(&(dyn ToSql + Sync), Type); 2] =
-                [(&keys, Type::TEXT_ARRAY), (&signed(self.bytes_max as u64), Type::INT8)];
-            let rows = match client.query_typed(&query, &values).await {
+            let rows = match self.query(client, table, &keys).await {
                 Ok(rows) => rows,
                 Err(error) => {
                     let failure = self.recover(client, table, error).await?;
@@ -202,6 +206,26 @@ impl ReadThrough {
         // A key that occurs twice is loaded again.
         let mut take = |key: &[u8]| found.get_mut(key).map(|it| std::mem::replace(it, Found::Postponed));
         Ok(keys.iter().map(|key| take(key).or_else(|| failed.get(*key).cloned()).unwrap_or(Found::Nothing)).collect())
+    }
+
+    async fn query(
+        &mut self,
+        client: &Client,
+        table: Option<usize>,
+        keys: &[&str],
+    ) -> Result<Vec<tokio_postgres::Row>, tokio_postgres::Error> {
+        let query = match table.map(|table| &mut self.tables[table]) {
+            Some(table) => {
+                if clock::now().since(table.described_at) > DESCRIBE_EVERY {
+                    *table = CachedTable::describe(client, &table.map).await?;
+                }
+                bounded(&table.select(client, keys).await?)
+            }
+            None => bounded(SELECT_KEYS),
+        };
+        let ends_at = if self.expires_rows(table) { ENDS_AT_US } else { "NULL::bigint" };
+        let query = format!("SELECT *, {ends_at} FROM ({query}) AS loaded");
+        client.query_typed(&query, &[(&keys, Type::TEXT_ARRAY), (&signed(self.bytes_max as u64), Type::INT8)]).await
     }
 
     /// Returns what the keys of a failed query get, or its error if the connection is lost.

@@ -18,6 +18,7 @@ use tokio_postgres::{Client, Error};
 
 use crate::sink::{RefusedRow, Request};
 
+use super::cached_table::CachedTable;
 use super::dependencies::{CASCADES, Dependencies, Keys, REPLACES, Scope};
 use super::installation::Installation;
 use super::obstacles::{Action, Obstacles};
@@ -189,7 +190,10 @@ impl<'a> Rows<'a> {
                     _ => guard.unstored(&row.key, before),
                 };
                 let target = match table {
-                    Some(index) => Target::Table { index, written: read_through.tables()[index].positions(&unstored) },
+                    Some(index) => {
+                        let written = read_through.tables()[index].positions(&unstored, row.stored.as_ref())?;
+                        Target::Table { index, written }
+                    }
                     None => Target::Keys { filled: self.installation.filled(listed.rewrite(guard, &row.key)) },
                 };
                 Ok((!unstored.is_empty()).then_some(Change { request, key, target, columns, write_set, is_proposed }))
@@ -493,7 +497,7 @@ impl<'a> Rows<'a> {
             }
             for (target, rows) in &puts {
                 let Some(written) = target.columns_in(position) else { continue };
-                self.put_cached(&table.put(written), rows).await?;
+                self.put_cached(table, written, rows).await?;
             }
         }
         for (target, rows) in puts {
@@ -505,14 +509,20 @@ impl<'a> Rows<'a> {
         Ok(())
     }
 
-    async fn put_cached(&self, statement: &str, rows: &[(&str, &Columns<'_>)]) -> Result<u64, Error> {
+    async fn put_cached(
+        &self,
+        table: &CachedTable,
+        written: &[usize],
+        rows: &[(&str, &Columns<'_>)],
+    ) -> Result<(), Error> {
+        let keys = column(rows, |(key, _)| *key);
         let values: [(&(dyn ToSql + Sync), Type); 4] = [
-            (&column(rows, |(key, _)| *key), Type::TEXT_ARRAY),
+            (&keys, Type::TEXT_ARRAY),
             (&column(rows, |(_, row)| row.value), Type::TEXT_ARRAY),
             (&column(rows, |(_, row)| row.bytes), Type::BYTEA_ARRAY),
             (&column(rows, |(_, row)| row.fields.as_deref()), Type::TEXT_ARRAY),
         ];
-        self.client.execute_typed(statement, &values).await
+        table.put(self.client, &keys, written, &values).await
     }
 
     async fn delete(&self, keys: &[&str]) -> Result<u64, Error> {

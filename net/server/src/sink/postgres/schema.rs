@@ -35,6 +35,16 @@ macro_rules! has_table {
 }
 pub(super) use has_table;
 
+/// `quorate.format` has no key, and a published table needs a replica identity to be updated.
+const LACKS_IDENTITY: &str = "SELECT FROM pg_class WHERE relname = 'format' AND relreplident = 'd'
+    AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = 'quorate') AND pg_has_role(relowner, 'USAGE')";
+/// A reader such as `pg_dump` must not hold up the sink, so this may be left to the next connection.
+const ADD_IDENTITY: &str = "DO $$ DECLARE wait text := current_setting('lock_timeout'); BEGIN
+        SET LOCAL lock_timeout = 250;
+        ALTER TABLE quorate.format REPLICA IDENTITY FULL;
+        PERFORM set_config('lock_timeout', wait, true);
+    EXCEPTION WHEN lock_not_available THEN NULL; END $$";
+
 const OBJECTS: [(&str, &str); 4] = [
     (
         "groups",
@@ -123,6 +133,9 @@ pub(super) async fn install(
     let objects = [("read_through", patterns.as_str()), ("write_sets", write_sets::CREATE)];
     for (_, create) in objects.iter().filter(|(name, _)| read_through.regex().is_some() && !found.has(name)) {
         client.batch_execute(create).await?;
+    }
+    if client.query_typed_opt(LACKS_IDENTITY, &[]).await?.is_some() {
+        client.batch_execute(ADD_IDENTITY).await?;
     }
     tables::set_up(client, maps, others).await?;
     if found.has("filled_maps") {

@@ -30,12 +30,19 @@ pub(super) use table_oid;
 /// Given the table, `pg_get_expr` would lock it.
 const COLUMN_TYPES: &str = concat!(
     "SELECT attname::text, typoutput::text, attnotnull,
-        (SELECT format('(%s)::%s', pg_get_expr(adbin, 0), format_type(atttypid, -1)) FROM pg_attrdef
-            WHERE adrelid = attrelid AND adnum = attnum AND attgenerated = '')
+        CASE attidentity WHEN 'd' THEN format('nextval(%L)', pg_get_serial_sequence(attrelid::regclass::text, attname))
+            ELSE (SELECT format('(%s)::%s', pg_get_expr(adbin, 0), format_type(atttypid, -1)) FROM pg_attrdef
+                WHERE adrelid = attrelid AND adnum = attnum AND attgenerated = '') END,
+        attgenerated <> '' OR attidentity = 'a'
     FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
     WHERE attrelid = ",
     table_oid!("$1")
 );
+/// Returns the schema of a table if its name alone would be taken for a type, such as `line`, or for a transition table.
+const NEEDED_SCHEMA: &str = "SELECT nspname::text FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+    WHERE c.oid = to_regclass($1) AND (to_regtype($1) <> reltype OR relname IN ('came', 'went'))";
+/// No write changes a materialized view, so its key does not matter.
+const MATERIALIZED: &str = "SELECT FROM pg_class WHERE oid = to_regclass($1) AND relkind = 'm'";
 const SOURCE: &str = "SELECT prosrc FROM pg_proc WHERE oid = to_regprocedure($1)";
 /// Begins the function of a map until [`try_check_key`] has succeeded, so that every node knows.
 const UNCHECKED: &str = "/* The key may not be unique. */ ";
@@ -44,6 +51,7 @@ const TRIGGERS: &str = "SELECT tgname::text FROM pg_trigger
     WHERE tgrelid = 'quorate.keys'::regclass AND (tgname !~ '_update$' OR tgoldtable IS NOT NULL)";
 pub(super) const DELETE_SKIPPED: &str =
     "'row security or a trigger has skipped the delete; allow it, or delete the row by SQL'";
+pub(super) const GENERATED: &str = "the database generates a column that the key sets; remove that field";
 /// A function takes at most 100 arguments.
 pub(super) const PAIRS_MAX: usize = 50;
 
@@ -57,6 +65,8 @@ pub(super) struct Column {
     pub(super) is_required: bool,
     /// The expression for a missing field: in a new row, and in any if the column is required.
     pub(super) default: Option<String>,
+    /// Whether it is `GENERATED ALWAYS`, as an expression or an identity. It is never written.
+    pub(super) is_generated: bool,
 }
 
 /// What to do if the database has other maps.
@@ -70,7 +80,7 @@ pub(super) enum OtherMaps {
 /// Installs the triggers. Runs no DDL if they are current.
 ///
 /// Nodes of earlier releases work with these functions. When they connect they may install their own, which work with these triggers.
-pub(super) async fn set_up(client: &Client, maps: &[TableMap], others: OtherMaps) -> Result<(), Error> {
+pub(super) async fn set_up(client: &Client, maps: &[TableMap], others: OtherMaps) -> Result<(), super::Error> {
     let known = client.query_typed("SELECT map FROM quorate.maps ORDER BY place", &[]).await?;
     let known = known.iter().map(|row| row.try_get(0)).collect::<Result<Vec<String>, _>>()?;
     let wanted: Vec<String> = maps.iter().map(ToString::to_string).collect();
@@ -87,9 +97,20 @@ pub(super) async fn set_up(client: &Client, maps: &[TableMap], others: OtherMaps
         client.execute_typed(insert, &[(&wanted, Type::TEXT_ARRAY)]).await?;
     }
     for (place, map) in maps.iter().enumerate() {
-        install(client, map, place).await?;
+        install(client, &resolve(client, map).await?, place).await?;
     }
     Ok(())
+}
+
+/// Returns the map with a name for its table that is also the name of its row type.
+pub(super) async fn resolve(client: &Client, map: &TableMap) -> Result<TableMap, Error> {
+    let mut resolved = map.clone();
+    if map.table.len() == 1
+        && let Some(row) = client.query_typed_opt(NEEDED_SCHEMA, &[(&table(map), Type::TEXT)]).await?
+    {
+        resolved.table.insert(0, row.try_get(0)?);
+    }
+    Ok(resolved)
 }
 
 pub(super) async fn columns(client: &Client, map: &TableMap) -> Result<Vec<Column>, Error> {
@@ -103,12 +124,13 @@ pub(super) async fn columns(client: &Client, map: &TableMap) -> Result<Vec<Colum
             is_binary: output == "byteaout",
             is_required: found.is_some_and(|row| row.get(2)),
             default: found.and_then(|row| row.get::<_, Option<String>>(3)),
+            is_generated: found.is_some_and(|row| row.get(4)),
         }
     });
     Ok(columns.collect())
 }
 
-async fn install(client: &Client, map: &TableMap, place: usize) -> Result<(), Error> {
+async fn install(client: &Client, map: &TableMap, place: usize) -> Result<(), super::Error> {
     let columns = columns(client, map).await?;
     let (upsert, delete) = (format!("quorate.map_{place}()"), format!("quorate.map_{place}_delete()"));
     for (function, mut body) in [(&upsert, put_body(map, &columns, place)), (&delete, delete_body(map))] {
@@ -143,7 +165,7 @@ async fn install(client: &Client, map: &TableMap, place: usize) -> Result<(), Er
 ///
 /// Returns false if the table is missing, forbidden or not writable. That holds up only the rows of this map, and the repair of
 /// the table makes the next write install the map again.
-async fn try_check_key(client: &Client, map: &TableMap) -> Result<bool, Error> {
+async fn try_check_key(client: &Client, map: &TableMap) -> Result<bool, super::Error> {
     let (table, keys) = (table(map), listed(map.key_columns()));
     let explain = format!("EXPLAIN INSERT INTO {table} DEFAULT VALUES ON CONFLICT ({keys}) DO NOTHING");
     let Err(error) = client.batch_execute(&format!("SAVEPOINT fit; {explain}; RELEASE fit")).await else {
@@ -151,12 +173,15 @@ async fn try_check_key(client: &Client, map: &TableMap) -> Result<bool, Error> {
     };
     let code = error.code().map_or("", SqlState::code);
     let is_about_table = ["0A", "3F", "42", "55000"].iter().any(|prefix| code.starts_with(prefix));
-    if !is_about_table || error.code() == Some(&SqlState::INVALID_COLUMN_REFERENCE) {
-        return Err(error);
+    if !is_about_table {
+        return Err(error.into());
     }
-    let why = super::describe(&error);
-    tracing::warn!(%map, why, "cannot write a mapped table; correct it, or list its keys in sink.read_only");
     client.batch_execute("ROLLBACK TO fit; RELEASE fit").await?;
+    if error.code() == Some(&SqlState::INVALID_COLUMN_REFERENCE)
+        && client.query_typed_opt(MATERIALIZED, &[(&table, Type::TEXT)]).await?.is_none()
+    {
+        return Err(super::Error::NotUnique { map: map.to_string(), why: super::describe(&error) });
+    }
     Ok(false)
 }
 
@@ -167,6 +192,10 @@ fn put_body(map: &TableMap, columns: &[Column], place: usize) -> String {
         [_] => "WHEN came.bytes IS NOT NULL THEN 'the value is not UTF-8 or contains NUL; map it to a bytea column'",
         _ => "WHEN came.fields IS NULL THEN 'a string cannot fill several mapped columns; write a hash'",
     };
+    let generated = columns.iter().filter(|column| column.is_generated).map(|column| {
+        format!(" WHEN coalesce(came.fields ? {}, true) THEN {}", literal(&column.name), literal(GENERATED))
+    });
+    let unstorable = format!("{unstorable}{}", generated.collect::<String>());
     let (put, put_changed) = (put(map, columns, "came"), put_changed(map, columns));
     let (table, key, pattern) = (table(map), row(map, "came", std::iter::empty()), pattern(map));
     // Numbers in new keys must survive a round trip. Other types have spellings that are as usual as the printed one.
@@ -193,7 +222,7 @@ fn put_body(map: &TableMap, columns: &[Column], place: usize) -> String {
 
 /// Returns the loop that runs one upsert for each set of changed columns. Naming another would fire its `UPDATE OF` triggers.
 fn put_changed(map: &TableMap, columns: &[Column]) -> String {
-    let assignments = columns.iter().map(|column| {
+    let assignments = columns.iter().filter(|column| !column.is_generated).map(|column| {
         let cell = |row: &str| format!("({row}.fields->>{}, {row}.value, {row}.bytes)", literal(&column.name));
         format!(
             "CASE WHEN {} IS DISTINCT FROM {} THEN {} END",
@@ -223,9 +252,18 @@ fn put_changed(map: &TableMap, columns: &[Column]) -> String {
 
 /// Returns the statement that upserts all columns of the rows from `source`.
 fn put(map: &TableMap, others: &[Column], source: &str) -> String {
-    let set: Vec<String> = others.iter().map(assignment).collect();
-    let then = if set.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {}", set.join(", ")) };
-    format!("{} {then}", upsert(map, others, source))
+    format!("{} {}", upsert(map, others, source), on_conflict(others.iter().filter(|column| !column.is_generated)))
+}
+
+/// Returns the action of an upsert that writes these columns.
+pub(super) fn on_conflict<'a>(written: impl Iterator<Item = &'a Column>) -> String {
+    let set: Vec<String> = written.map(assignment).collect();
+    if set.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {}", set.join(", ")) }
+}
+
+/// Returns the columns that an insert names.
+pub(super) fn inserted<'a>(map: &'a TableMap, others: &'a [Column]) -> impl Iterator<Item = &'a String> {
+    map.columns.iter().filter(|name| !others.iter().any(|column| column.is_generated && column.name == **name))
 }
 
 fn assignment(column: &Column) -> String {
@@ -234,9 +272,9 @@ fn assignment(column: &Column) -> String {
 
 /// Returns an upsert up to its action on a conflict.
 fn upsert(map: &TableMap, others: &[Column], source: &str) -> String {
-    let (table, columns, keys) = (table(map), listed(map.columns.iter()), listed(map.key_columns()));
+    let (table, columns, keys) = (table(map), listed(inserted(map, others)), listed(map.key_columns()));
     let row = row(map, "came", sources(others));
-    let values: Vec<String> = map.columns.iter().map(|name| cell(map, others, name)).collect();
+    let values: Vec<String> = inserted(map, others).map(|name| cell(map, others, name)).collect();
     let (values, pattern) = (values.join(", "), pattern(map));
     format!(
         "INSERT INTO {table} ({columns}) OVERRIDING SYSTEM VALUE SELECT {values}
@@ -370,9 +408,8 @@ pub(super) fn listed<'a>(names: impl Iterator<Item = &'a String>) -> String {
     names.map(|name| quoted(name)).collect::<Vec<_>>().join(", ")
 }
 
-/// Names have letters, digits and underscores only.
 pub(super) fn quoted(name: &str) -> String {
-    format!("\"{name}\"")
+    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 pub(super) fn literal(text: &str) -> String {

@@ -1,0 +1,76 @@
+//! A miss reads only what the same query reads in `psql`. Everything else is locked, or fails when it is read.
+
+use super::*;
+
+#[test]
+fn a_miss_reads_only_its_own_rows() {
+    on_one_server(&[misses_and_writes_touch_only_their_partitions, a_view_computes_only_the_missing_ids]);
+}
+
+fn start(database: &Database, maps: &[String]) -> Cluster {
+    let shape = with_sink(Shape::one().partitions(1), &database.address()).set("sink", "read_through", "['*']");
+    let cluster = Cluster::start(&shape.set("sink", "tables", format!("{maps:?}")));
+    assert_eq!(ask(&mut cluster.connect(1), "SET ready 1 ACK SINK"), Reply::ok());
+    cluster
+}
+
+fn misses_and_writes_touch_only_their_partitions(database: &Database) {
+    // The type, two ids, and one that has no row or does not fit.
+    let ids = [
+        ("date", "2026-01-02", "2026-01-03", "2026-02-30"),
+        ("bigint", "7", "8", "007"),
+        ("uuid", "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11", "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a12", "x"),
+        ("varchar(9) COLLATE \"POSIX\"", r"a'\b", "é", "longer-than-nine"),
+        ("code", "abc", "ab", "bad"),
+        ("side", "buy", "sell", "hold"),
+        ("integer[]", "{1,2}", "{3}", "{"),
+        ("pair", "(1,2)", "(3,4)", "(5"),
+    ];
+    database.ask(
+        "CREATE DOMAIN code AS char(3) CHECK (VALUE <> 'bad'); CREATE TYPE side AS ENUM ('buy', 'sell');
+        CREATE TYPE pair AS (a integer, b integer); ALTER ROLE prices SET plan_cache_mode = force_generic_plan",
+    );
+    for (n, (kind, first, second, _)) in ids.iter().enumerate() {
+        database.ask(&format!(
+            "CREATE TABLE t{n} (desk text, id {kind}, v text, PRIMARY KEY (desk, id)) PARTITION BY LIST (id);
+            CREATE TABLE t{n}_own PARTITION OF t{n} FOR VALUES IN ($${first}$$, $${second}$$);
+            CREATE TABLE t{n}_other PARTITION OF t{n} DEFAULT;
+            INSERT INTO t{n} VALUES ('a', $${first}$$, 'first'), ('b', $${second}$$, 'second')"
+        ));
+    }
+    let cluster =
+        start(database, &Vec::from_iter((0..ids.len()).map(|n| format!("{n}:<desk>:<id> -> t{n}(desk, id, v)"))));
+    let client = &mut cluster.connect(1);
+    for (n, (kind, first, second, absent)) in ids.iter().enumerate() {
+        database.ask(&format!("BEGIN; LOCK t{n}_other; PREPARE TRANSACTION 'held'"));
+        let keys =
+            [("a", first), ("b", second), ("a", second), ("a", absent)].map(|(desk, id)| format!("{n}:{desk}:{id}"));
+        let replies = client.pipeline(keys.iter().map(|key| vec!["GET", key]));
+        assert_eq!(replies, [Reply::bulk("first"), Reply::bulk("second"), Reply::Nil, Reply::Nil], "{kind}");
+        assert_eq!(client.ask(&["GET", &keys[3]]), Reply::Nil, "{kind}");
+        for key in [&keys[0], &keys[2]] {
+            assert_eq!(client.ask(&["SET", key, "new", "ACK", "SINK"]), Reply::ok(), "{kind}");
+        }
+        assert_eq!(client.ask(&["DEL", &keys[1], "ACK", "SINK"]), Reply::Int(1), "{kind}");
+        database.ask("COMMIT PREPARED 'held'");
+        assert_eq!(database.ask(&format!("SELECT desk, v FROM t{n}")), [["a", "new"]; 2], "{kind}");
+    }
+    database.ask("ALTER ROLE prices RESET plan_cache_mode");
+}
+
+fn a_view_computes_only_the_missing_ids(database: &Database) {
+    database.ask(
+        "CREATE TABLE fills AS SELECT n % 200 AS account, (n % 200 < 100)::integer AS qty FROM generate_series(1, 10000) AS n;
+        CREATE INDEX ON fills (account); CREATE TABLE accounts AS SELECT DISTINCT account AS id FROM fills; ANALYZE fills, accounts;
+        CREATE VIEW grouped AS SELECT account AS id, sum(1 / qty) AS net FROM fills GROUP BY account;
+        CREATE VIEW joined AS SELECT id, net FROM accounts LEFT JOIN grouped USING (id);
+        CREATE VIEW ranked AS SELECT DISTINCT account AS id, sum(1 / qty) OVER (PARTITION BY account) AS net FROM fills",
+    );
+    let views = ["grouped", "joined", "ranked"];
+    let cluster = start(database, &views.map(|view| format!("{view}:<id> -> {view}(id, net)")));
+    for view in views {
+        let keys: Vec<String> = (0..100).map(|id| format!("{view}:{id}")).collect();
+        let replies = cluster.connect(1).pipeline(keys.iter().map(|key| vec!["GET", key]));
+        assert_eq!(replies, vec![Reply::bulk("50"); 100], "{view}");
+    }
+}
