@@ -22,6 +22,8 @@ mod secrets;
 mod signals;
 pub mod start;
 pub mod start_flags;
+#[cfg(target_os = "linux")]
+mod teardown;
 pub mod terminal;
 pub mod version;
 

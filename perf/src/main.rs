@@ -7,6 +7,10 @@ use std::process::ExitCode;
 use clap::Parser;
 use quorate_perf::cli::{Cli, run};
 
+/// The harness is also the daemon with the order book, so it has the allocator of that example.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     match run(Cli::parse()) {
         Ok(true) => ExitCode::SUCCESS,

@@ -21,6 +21,10 @@ use book::Book;
 
 const ACCOUNTS: u64 = 8;
 
+/// The system's allocator pauses for milliseconds after many orders have been freed.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> Result<ExitCode, Box<dyn Error + Send + Sync>> {
     match std::env::args().skip(1).collect::<Vec<_>>().as_slice() {
         [verb, count, addresses @ ..] if verb == "trade" => {

@@ -139,11 +139,15 @@ fn start_purging(settings: Settings) {
     }
 }
 
-/// Returns freed memory to the system.
+/// Returns freed memory to the system, and arranges for the rest to be returned after a crash.
 #[expect(unsafe_code, reason = "the allocator has no safe wrapper for this")]
 fn purge_memory() {
     quorate_server::node::set_purge_thread(std::thread::current());
+    #[cfg(target_os = "linux")]
+    let mut teardown = super::teardown::Teardown::default();
     loop {
+        #[cfg(target_os = "linux")]
+        teardown.poll();
         // SAFETY: any thread may call it at any time.
         unsafe { libmimalloc_sys::mi_collect(true) };
         std::thread::park_timeout(std::time::Duration::from_secs(1));
