@@ -198,6 +198,12 @@ impl Scheduler {
         }
     }
 
+    /// Charges a background job for `steps` that the host takes after its slice, and that the clock therefore does not show.
+    pub(crate) fn charge_later_steps(&mut self, steps: usize) {
+        self.budget().spend(steps);
+        self.background_time += STEP_TIME.saturating_mul(u32::try_from(steps).unwrap_or(u32::MAX));
+    }
+
     /// Returns the budget of the job that is running.
     #[inline]
     pub fn budget(&mut self) -> &mut Budget {

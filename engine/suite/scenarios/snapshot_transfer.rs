@@ -324,6 +324,26 @@ fn a_follower_catches_up_from_the_log_one_append_for_each_slice() {
 }
 
 #[test]
+fn a_clock_that_does_not_show_the_sends_still_spreads_a_catch_up_over_turns() {
+    let mut cluster = start(3, 3, 2, Config { append_bytes_max: 1 << 10, ..short_log(1024) });
+    cluster.isolate(C);
+    (0..120_u8).for_each(|number| cluster.write(&[b'k', number], &[b'v'; 900]));
+    cluster.heal();
+    let clock = quorate_engine::scheduler::Clock { now: || Instant(0), has_input: || false };
+    for _ in 0..200 {
+        let before = cluster.engine(C).key_count();
+        cluster.engine_mut(A).scheduler().begin_turn(Instant(0), Limits::Time(clock));
+        cluster.engine_mut(A).scheduler().set_idle(true);
+        cluster.deliver_at_once(C, A);
+        cluster.deliver_at_once(A, C);
+        // An idle turn has 50 µs, and an append counts for 3.5 µs.
+        assert!(cluster.engine(C).key_count() <= before + 20);
+    }
+    assert_eq!(cluster.engine(C).key_count(), 120);
+    cluster.check();
+}
+
+#[test]
 fn a_follower_catches_up_from_the_log_although_each_turn_appends_more_than_a_slice_sends() {
     let mut cluster = start(3, 3, 2, Config { append_bytes_max: 1 << 10, ..short_log(4096) });
     cluster.isolate(C);

@@ -21,7 +21,7 @@ use book::Book;
 
 const ACCOUNTS: u64 = 8;
 
-/// The system's allocator pauses for milliseconds after many orders have been freed.
+/// With the system's allocator, a large book takes more memory and more time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

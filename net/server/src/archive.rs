@@ -65,7 +65,8 @@ impl Replay {
     /// # Errors
     /// It cannot be read, or is damaged.
     pub fn open(machines: &Machines, dump: impl AsRef<Path>) -> Result<Self, Error> {
-        Ok(Self(Replayer::open(machines, &mut open_file(dump.as_ref())?).map_err(Cause::Replay)?))
+        let opened = Replayer::open(machines, &mut open_file(dump.as_ref())?);
+        Ok(Self(opened.map_err(|error| Cause::Dump(shown(dump.as_ref()), error))?))
     }
 
     /// Has the records of older versions run as this one, which shows what it changes.
@@ -158,6 +159,8 @@ pub struct Error(Cause);
 enum Cause {
     #[error(transparent)]
     Replay(ReplayError),
+    #[error("{0}: {1}")]
+    Dump(String, ReplayError),
     #[error("cannot read {0}: {1}")]
     Read(String, io::Error),
     #[error("cannot create {0}: {1}")]

@@ -97,6 +97,7 @@ mod stopping;
 mod storms;
 mod streams;
 mod takeover;
+mod teardown;
 mod tokio_client;
 mod tracking;
 mod transactions;

@@ -72,7 +72,7 @@ impl Trial {
         rows.extend(window_rows!("backup", exchange.beside_feed(Exchange::back_up)?, &quiet));
         rows.push(("failover, us", exchange.fail_over()?, "1,000 orders", small_failover));
         // The absent node falls behind the log.
-        exchange.burst(self.burst / 50)?;
+        exchange.burst(self.resting / 5)?;
         rows.extend(window_rows!("rejoin", exchange.beside_feed(Exchange::rejoin)?, &quiet));
 
         let before = exchange.burst(self.burst / 10)?;

@@ -94,7 +94,7 @@ impl Leading<'_> {
             let peer = &self.leader.peers[index];
             if let (Progress::Replicate { next }, true) = (&peer.progress, peer.is_catching_up) {
                 let bytes = self.send_entries(shared, now, position, index, (*next, 1));
-                shared.scheduler.budget().spend(bytes / ENTRY_BYTES_PER_STEP);
+                shared.scheduler.charge_later_steps(bytes / ENTRY_BYTES_PER_STEP);
                 let peer = &mut self.leader.peers[index];
                 peer.is_catching_up =
                     matches!(peer.progress, Progress::Replicate { next } if next <= self.replica.commit);

@@ -6,7 +6,7 @@
 //! # Bounds
 //! The leader refuses inputs long before [`PENDING_BYTES_MAX`]. Timers cannot be refused, so reaching that is a fault.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -132,6 +132,9 @@ impl Outbox {
             digest = Event::decode(item).map_or(digest, |event| event.digest(digest));
             bytes += size_of::<u32>() + item.len();
         }
+        if end < self.start {
+            self.events.bookmark = Mutex::default();
+        }
         self.start = end;
         self.events.consume(bytes);
         if self.is_empty() {
@@ -179,11 +182,15 @@ impl Outbox {
         self.events_after(0)
     }
 
-    /// Iterates over the events from number `first` on, each with its number.
+    /// Iterates over the events from number `first` on, each with its number. It skips only those since the last call's `first`.
     pub(super) fn events_from(&self, first: u64) -> impl Iterator<Item = (u64, Event<'_>)> {
-        let numbered = (self.start..u64::MAX).zip(items(self.events.pending()));
-        let rest = numbered.skip_while(move |(number, _)| *number < first);
-        rest.map_while(|(number, item)| Some((number, Event::decode(item)?)))
+        let mut bookmark = self.events.bookmark.lock().unwrap_or_else(PoisonError::into_inner);
+        let (mut number, mut offset) = bookmark.filter(|(number, _)| *number <= first).unwrap_or((self.start, 0));
+        for (_, item) in (number..first).zip(items(&self.events.pending()[offset..])) {
+            (number, offset) = (number + 1, offset + size_of::<u32>() + item.len());
+        }
+        *bookmark = Some((number, offset));
+        (number..u64::MAX).zip(self.events_after(offset))
     }
 
     /// Iterates over the events that were pushed since [`Outbox::used_bytes`] returned `bytes`.
@@ -206,10 +213,15 @@ struct ByteQueue {
     bytes: Vec<u8>,
     #[serde(skip)]
     consumed: usize,
+    /// The number of an event, and where it begins among the pending bytes. The mutex only keeps the state `Sync`.
+    #[serde(skip)]
+    bookmark: Mutex<Option<(u64, usize)>>,
 }
 
 impl ByteQueue {
     fn consume(&mut self, len: usize) {
+        let bookmark = self.bookmark.get_mut().unwrap_or_else(PoisonError::into_inner);
+        *bookmark = bookmark.filter(|(_, offset)| *offset > len).map(|(number, offset)| (number, offset - len));
         self.consumed += len;
         if self.consumed >= self.pending().len() {
             self.bytes.drain(..core::mem::take(&mut self.consumed));
@@ -298,5 +310,24 @@ mod tests {
         });
         assert_eq!(are_taken, [false, true, false, false]);
         assert_eq!(outbox.events().count(), 1);
+    }
+
+    #[test]
+    fn events_keep_their_numbers_wherever_the_last_search_has_ended() {
+        let (mut rng, mut outbox, mut end) = (fastrand::Rng::with_seed(1), Outbox::default(), 0_u64);
+        for _ in 0..2_000 {
+            for _ in 0..rng.u8(..4) {
+                outbox.push(&OutputStream::new("fills", 1), &[(end.to_string().as_bytes(), b"")]);
+                end += 1;
+            }
+            let first = rng.u64(outbox.start()..end + 2);
+            let name = |event: Event<'_>| event.fields().next().unwrap().0.escape_ascii().to_string();
+            let found = outbox.events_from(first).map(|(number, event)| (number, name(event)));
+            assert!(found.eq((first..end).map(|number| (number, number.to_string()))));
+            assert_eq!(outbox.events.bookmark.get_mut().unwrap().unwrap().0, first.min(end));
+            if rng.u8(..8) == 0 {
+                outbox.drain(rng.u64(outbox.start()..=end));
+            }
+        }
     }
 }

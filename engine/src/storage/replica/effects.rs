@@ -7,7 +7,6 @@
 //! [`Outbox`] have their own.
 
 use core::hash::{Hash, Hasher};
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::journal::Journal;
@@ -17,6 +16,7 @@ use crate::machine::keys::history::Details;
 use crate::machine::module::Effect;
 use crate::machine::publication::Publication;
 use crate::storage::log::Log;
+use crate::util::block_queue::BlockQueue;
 use crate::util::lazy_box::LazyBox;
 
 /// The applied entries and transaction writes that changed no key.
@@ -25,9 +25,9 @@ pub(crate) struct Effects {
     /// Effects are unknown through this index.
     unknown: LogIndex,
     /// Later entries that changed no key, ascending.
-    idle: LazyBox<VecDeque<LogIndex>>,
+    idle: LazyBox<BlockQueue<LogIndex>>,
     /// Entry and position of the writes that changed nothing, in transactions that changed something.
-    idle_writes: LazyBox<VecDeque<(LogIndex, usize)>>,
+    idle_writes: LazyBox<BlockQueue<(LogIndex, usize)>>,
     journal: LazyBox<Journal>,
     outbox: LazyBox<Outbox>,
 }
@@ -45,17 +45,15 @@ impl Effects {
 
     /// Notes that an entry, the last one applied, has changed no key; those before `first` have left the log.
     pub(crate) fn note_idle(&mut self, index: LogIndex, first: LogIndex) {
-        while self.idle.front().is_some_and(|idle| *idle < first) {
-            self.idle.pop_front();
-        }
+        self.idle.drop_while(|idle| *idle < first);
         self.idle.push_back(index);
     }
 
     /// As [`Effects::note_idle`], for some writes of a transaction. Records the side effects of the others.
     #[cold]
     pub(crate) fn record_details(&mut self, index: LogIndex, details: &Details, log: &Log) {
-        while self.idle_writes.pop_front_if(|(idle, _)| *idle < log.first()).is_some() {}
-        self.idle_writes.extend(details.idle_writes.iter().map(|position| (index, *position)));
+        self.idle_writes.drop_while(|(idle, _)| *idle < log.first());
+        details.idle_writes.iter().for_each(|position| self.idle_writes.push_back((index, *position)));
         if !details.side_effects.is_empty() {
             self.journal.record_side_effects(index, &details.side_effects, log);
         }
@@ -97,21 +95,17 @@ impl Effects {
 
     /// Whether the write at `position` of a transaction is known to have changed nothing.
     pub(crate) fn is_idle_write(&self, index: LogIndex, position: usize) -> bool {
-        self.idle_writes.binary_search(&(index, position)).is_ok()
+        self.idle_writes.find(&(index, position), |idle| *idle).is_some()
     }
 
     /// Notes that nothing is known of the entries through `last`, the last one applied.
     pub(crate) fn forget_through(&mut self, last: LogIndex) {
-        self.idle.clear();
-        self.idle_writes.clear();
-        self.journal = LazyBox::default();
-        self.outbox = LazyBox::default();
-        self.unknown = last;
+        *self = Self::behind(last);
     }
 
     /// Whether an entry may have changed a key: it has, or that is not known.
     pub(crate) fn may_have_changed(&self, index: LogIndex) -> bool {
-        index <= self.unknown || self.idle.binary_search(&index).is_err()
+        index <= self.unknown || self.idle.find(&index, |idle| *idle).is_none()
     }
 
     /// Returns the last entry of which nothing is known.

@@ -22,6 +22,7 @@ use crate::machine::automaton::TRANSITION;
 use crate::machine::keys::history::SideEffect;
 use crate::machine::module::Effect;
 use crate::storage::log::Log;
+use crate::util::block_queue::BlockQueue;
 use crate::util::lazy_box::Empty;
 
 /// Includes the unused capacity of the queue.
@@ -41,9 +42,9 @@ pub(crate) struct Journal {
     lost_through: LogIndex,
     last_lost_transition: LogIndex,
     /// By entry and edit, ascending.
-    side_effects: VecDeque<(LogIndex, usize, SideEffect)>,
-    /// The stream ids that `XADD` has generated, in the order of the log.
-    generated_ids: VecDeque<(LogIndex, [u64; 2])>,
+    side_effects: BlockQueue<(LogIndex, usize, SideEffect)>,
+    /// The stream ids that `XADD` has generated, by entry and position, ascending.
+    generated_ids: BlockQueue<((LogIndex, usize), [u64; 2])>,
 }
 
 impl Empty for Journal {
@@ -53,8 +54,8 @@ impl Empty for Journal {
         bytes: 0,
         lost_through: LogIndex(0),
         last_lost_transition: LogIndex(0),
-        side_effects: VecDeque::new(),
-        generated_ids: VecDeque::new(),
+        side_effects: BlockQueue::EMPTY,
+        generated_ids: BlockQueue::EMPTY,
     };
 }
 
@@ -74,47 +75,34 @@ impl Journal {
     /// Records the side effects of the entry that was applied last.
     pub(super) fn record_side_effects(&mut self, index: LogIndex, by_edit: &[(usize, SideEffect)], log: &Log) {
         let kept_len_max = (bytes_max(log) / SIDE_EFFECT_BYTES).saturating_sub(by_edit.len());
-        let last_displaced = self.side_effects.iter().nth_back(kept_len_max);
+        let last_displaced = self.side_effects.nth_back(kept_len_max);
         let first = last_displaced.map_or(LogIndex(0), |(displaced, ..)| displaced.next());
         self.drop_side_effects(first.max(log.first()));
-        self.side_effects.extend(by_edit.iter().map(|(edit, side_effect)| (index, *edit, *side_effect)));
+        by_edit.iter().for_each(|(edit, side_effect)| self.side_effects.push_back((index, *edit, *side_effect)));
     }
 
     fn drop_side_effects(&mut self, first: LogIndex) {
-        while self.side_effects.pop_front_if(|(index, ..)| *index < first).is_some() {}
-        if self.side_effects.capacity() > 4 * self.side_effects.len() + 16 {
-            self.side_effects.shrink_to(2 * self.side_effects.len());
-        }
+        self.side_effects.drop_while(|(index, ..)| *index < first);
     }
 
     /// Returns the side effect of one [edit](crate::machine::keys::history::Details) of an entry.
     pub(crate) fn side_effect(&self, index: LogIndex, edit: usize) -> Option<SideEffect> {
-        let at = self.side_effects.binary_search_by_key(&(index, edit), |(index, edit, _)| (*index, *edit)).ok()?;
-        Some(self.side_effects[at].2)
+        Some(self.side_effects.find(&(index, edit), |(index, edit, _)| (*index, *edit))?.2)
     }
 
     /// Records the stream ids that the entry applied last has generated.
     pub(super) fn record_generated_ids(&mut self, index: LogIndex, ids: &[[u64; 2]], log: &Log) {
         self.drop_generated_ids(log.first());
-        let kept = &mut self.generated_ids;
-        // A ring touches all its capacity, so doubling it would double the resident memory.
-        if kept.capacity() < kept.len() + ids.len() {
-            kept.reserve_exact(ids.len() + kept.len() / 8 + 16);
-        }
-        ids.iter().for_each(|id| kept.push_back((index, *id)));
+        ids.iter().enumerate().for_each(|(position, id)| self.generated_ids.push_back(((index, position), *id)));
     }
 
     fn drop_generated_ids(&mut self, first: LogIndex) {
-        while self.generated_ids.pop_front_if(|(index, _)| *index < first).is_some() {}
-        if self.generated_ids.capacity() > 2 * self.generated_ids.len() + 32 {
-            self.generated_ids.shrink_to(self.generated_ids.len() * 5 / 4);
-        }
+        self.generated_ids.drop_while(|((index, _), _)| *index < first);
     }
 
     /// Returns the stream id that an entry has generated after `earlier_count` others.
     pub(crate) fn generated_id(&self, index: LogIndex, earlier_count: usize) -> Option<[u64; 2]> {
-        let start = self.generated_ids.partition_point(|(other, _)| *other < index);
-        self.generated_ids.get(start + earlier_count).filter(|(other, _)| *other == index).map(|(_, id)| *id)
+        Some(self.generated_ids.find(&(index, earlier_count), |(place, _)| *place)?.1)
     }
 
     /// Drops the effects of entries that have left the log, and those beyond the limit.
@@ -189,7 +177,8 @@ mod tests {
         let mut record = |index, len| {
             let by_edit: Vec<_> = (0..len).map(|edit| (edit, SideEffect::Missing)).collect();
             journal.record_side_effects(LogIndex(index), &by_edit, &Log::new(0));
-            (journal.side_effects[0].0.0, journal.side_effects.len())
+            let kept = (0..).map_while(|count| Some((journal.side_effects.nth_back(count)?.0.0, count + 1)));
+            kept.last().unwrap()
         };
         assert_eq!(record(1, 10), (1, 10));
         assert_eq!(record(2, len_max - 10), (1, len_max));

@@ -89,7 +89,11 @@ impl Batch {
     /// Empties it, and keeps at most `bytes_max` of its memory.
     pub(crate) fn clear(&mut self, bytes_max: usize) {
         self.bytes.truncate(HEADER_BYTES);
-        self.bytes.shrink_to(bytes_max);
+        if self.bytes.capacity() > bytes_max / 16 && self.bytes.capacity() != bytes_max {
+            // Growing or shrinking it would copy megabytes in one turn. A new buffer is resident only as far as it is used.
+            self.bytes = Vec::with_capacity(bytes_max);
+            self.bytes.resize(HEADER_BYTES, 0);
+        }
         (self.begins_file, self.ends_checkpoint) = (false, false);
     }
 

@@ -36,7 +36,7 @@ const CUT_LEN_MIN: usize = 64;
 const PREFETCHED_LEN: usize = 16;
 /// The scrub adds up the page digests of a tree in one step, so only up to this size. Beyond it, a wrong sum shows in the digest of
 /// the key, or between replicas.
-const SUMMED_BYTES_MAX: usize = 16 << 20;
+const SUMMED_BYTES_MAX: usize = 1 << 20;
 
 /// The type of a collection. The numbers are part of the log and snapshot formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
