@@ -84,7 +84,7 @@ enum Action {
     Disturb(crate::benchmarks::disturb::Trial),
     /// A trading day of the example order book, from the open to the replay of its archive
     ///
-    /// A day takes a quarter of an hour, about 5 GB of memory and 20 GB in the temporary directory.
+    /// A day takes about half an hour on two CPUs, 4 GB of memory and 20 GB in the temporary directory.
     Day(crate::benchmarks::day::Trial),
     /// Any subcommand of quorate, with the order book built in
     #[command(hide = true)]

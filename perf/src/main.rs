@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use quorate_perf::cli::{Cli, run};
 
-/// The harness is also the daemon with the order book, so it has the allocator of that example.
+/// The harness is also the daemon with the order book, so it has the allocator of that example, for its clients too.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

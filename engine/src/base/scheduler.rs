@@ -53,6 +53,8 @@ pub struct Scheduler {
     /// When the last of their slices began, and how long the earlier ones took.
     slice_began: Instant,
     background_time: Duration,
+    /// What the host will take for their work after the turn.
+    later_time: Duration,
     running: Running,
     /// `None` until a host begins a turn.
     limits: Option<Limits>,
@@ -111,6 +113,7 @@ impl Default for Scheduler {
             backlog: Backlog::NONE,
             slice_began: Instant(0),
             background_time: Duration::ZERO,
+            later_time: Duration::ZERO,
             running: Running::REQUESTS,
             limits: None,
             began: Instant(0),
@@ -169,7 +172,7 @@ impl Scheduler {
         }
         let outer = self.switch_to(Running { job, is_background: true });
         if self.background.is_none() {
-            (self.backlog, self.background_time) = (backlog, Duration::ZERO);
+            (self.backlog, self.background_time, self.later_time) = (backlog, Duration::ZERO, Duration::ZERO);
         }
         let has_grown = backlog.percent > self.backlog.percent;
         let is_reopened = match self.limits {
@@ -200,8 +203,11 @@ impl Scheduler {
 
     /// Charges a background job for `steps` that the host takes after its slice, and that the clock therefore does not show.
     pub(crate) fn charge_later_steps(&mut self, steps: usize) {
+        if steps >= self.budget().steps_left() {
+            self.budget().exhaust();
+        }
         self.budget().spend(steps);
-        self.background_time += STEP_TIME.saturating_mul(u32::try_from(steps).unwrap_or(u32::MAX));
+        self.later_time += STEP_TIME.saturating_mul(u32::try_from(steps).unwrap_or(u32::MAX));
     }
 
     /// Returns the budget of the job that is running.
@@ -267,6 +273,7 @@ impl Scheduler {
                 let room = TURN_AIM.saturating_sub(taken).clamp(BACKGROUND_SLICE_MAX / 2, BACKGROUND_SLICE_MAX);
                 let share = (taken * backlog.share_percent() / 100).min(room);
                 let most = if self.is_idle { share.max(IDLE_SLICE) } else { share };
+                let used = used + self.later_time;
                 Budget::of_time(clock, now, share.saturating_sub(used), most.saturating_sub(used))
             }
         }

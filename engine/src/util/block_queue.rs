@@ -8,21 +8,29 @@ const BLOCK_LEN: usize = 1 << 11;
 pub(crate) struct BlockQueue<T> {
     /// None is empty, and all but the first and the last are full.
     blocks: VecDeque<VecDeque<T>>,
+    /// An empty block, kept for its memory while there are others.
+    spare: VecDeque<T>,
 }
 
 impl<T> BlockQueue<T> {
-    pub(crate) const EMPTY: Self = Self { blocks: VecDeque::new() };
+    pub(crate) const EMPTY: Self = Self { blocks: VecDeque::new(), spare: VecDeque::new() };
 
     pub(crate) fn push_back(&mut self, item: T) {
-        match self.blocks.back_mut().filter(|last| last.len() < BLOCK_LEN) {
-            Some(last) => last.push_back(item),
-            None => self.blocks.push_back(VecDeque::from([item])),
+        if let Some(last) = self.blocks.back_mut().filter(|last| last.len() < BLOCK_LEN) {
+            return last.push_back(item);
         }
+        let mut block = core::mem::take(&mut self.spare);
+        block.reserve_exact(if self.blocks.is_empty() { 0 } else { BLOCK_LEN });
+        block.push_back(item);
+        self.blocks.push_back(block);
     }
 
     /// Drops items from the front while they are stale.
     pub(crate) fn drop_while(&mut self, is_stale: impl Fn(&T) -> bool) {
-        while self.blocks.pop_front_if(|block| block.back().is_some_and(&is_stale)).is_some() {}
+        while let Some(mut block) = self.blocks.pop_front_if(|block| block.back().is_some_and(&is_stale)) {
+            block.clear();
+            self.spare = if self.blocks.is_empty() { VecDeque::new() } else { block };
+        }
         if let Some(first) = self.blocks.front_mut() {
             while first.pop_front_if(|item| is_stale(item)).is_some() {}
         }
@@ -50,7 +58,7 @@ impl<T> Default for BlockQueue<T> {
 }
 
 impl<T: 'static> super::lazy_box::Empty for BlockQueue<T> {
-    const EMPTY: &'static Self = &Self { blocks: VecDeque::new() };
+    const EMPTY: &'static Self = &Self { blocks: VecDeque::new(), spare: VecDeque::new() };
 }
 
 #[cfg(test)]

@@ -61,7 +61,7 @@ pub use crate::context::failure::{FailureKind, NodeFailure};
 #[doc(hidden)]
 pub use crate::context::huge_pages::manage_huge_pages;
 #[doc(hidden)]
-pub use crate::context::memory::set_purge_thread;
+pub use crate::context::memory::{resident_bytes, set_purge_thread};
 pub use crate::context::{STOP_GRACE, facts};
 pub use crate::control::JoinError;
 #[doc(hidden)]
