@@ -119,6 +119,15 @@ fn a_last_segment_that_is_cut_anywhere_is_refused() {
 }
 
 #[test]
+fn a_byte_that_is_inserted_into_the_last_segment_is_noticed() {
+    for offset in (0..3 * BLOCK_BYTES).step_by(256) {
+        let mut disk = filled();
+        disk.edit(3, |bytes| bytes.insert(offset, b'\r'));
+        assert!(matches!(ids(&mut disk), Err(ArchiveError::Unreadable { segment: 3, .. })), "{offset}");
+    }
+}
+
+#[test]
 fn old_segments_may_be_removed() {
     let mut disk = filled();
     disk.remove(0).unwrap();
