@@ -14,7 +14,6 @@ mod saving;
 pub mod simulation;
 
 use std::net::{SocketAddr, TcpListener};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
@@ -262,9 +261,8 @@ impl Node {
             }
         }
         if let Some(path) = &facts.settings.listen().unix {
-            // A umask may let the group use the sockets. It must not let the group replace them.
-            let source = std::fs::DirBuilder::new().recursive(true).mode(0o755).create(path);
-            source.map_err(|source| StartError::Unix { path: path.clone(), source })?;
+            crate::io::private_file::create_dir(path)
+                .map_err(|source| StartError::Unix { path: path.clone(), source })?;
         }
         let mut node =
             Self { facts, shared, bells, dir, threads: Vec::new(), control: None, sink: None, admin: None, http: None };
@@ -577,7 +575,7 @@ fn open_store(facts: &Facts, usage: Use, voters: &[NodeId]) -> Result<Store, Sta
         (None, Use::Join) if voters == [facts.node] => Err(StartError::NotCreated { node: facts.node.0, path }),
         (None, _) => {
             let dir = &facts.settings.node().data_dir;
-            let made = std::fs::create_dir_all(dir);
+            let made = crate::io::private_file::create_dir(dir);
             made.map_err(|source| StoreError::Io { path: dir.clone(), source })?;
             Ok(Store::create(&path, &identity, usage)?)
         }

@@ -516,7 +516,8 @@ impl Daemon {
         assert!(self.child.is_none(), "node {} runs", self.id);
         let mut command = self.binary.as_deref().map_or_else(quorate, isolated);
         let limit = self.open_files_max.map(|limit| format!("ulimit -n {limit}"));
-        if let Some(setup) = limit.or(self.umask.map(|umask| format!("umask {umask}"))) {
+        let steps = limit.into_iter().chain(self.umask.map(|umask| format!("umask {umask}")));
+        if let Some(setup) = steps.reduce(|first, second| format!("{first} && {second}")) {
             let binary = command.get_program().to_owned();
             command = isolated(Path::new("/bin/sh"));
             command.args(["-c", &format!("{setup} && exec \"$0\" \"$@\"")]).arg(binary);

@@ -1,8 +1,8 @@
 //! Opens files that hold users' data, so that other local users cannot read them.
 
-use std::fs::{File, Permissions};
+use std::fs::{DirBuilder, File, Permissions};
 use std::io;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 const MODE: u32 = 0o600;
@@ -17,4 +17,9 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
         tracing::warn!(?path, %error, "cannot make the file private; set its mode to 0600");
     }
     Ok(file)
+}
+
+/// Creates a directory and its parents. A umask may let the group use the sockets, but must not let it replace them or other files.
+pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o755).create(path)
 }

@@ -13,7 +13,6 @@
 mod audit;
 
 use std::collections::HashSet;
-use std::fs;
 use std::io::ErrorKind;
 use std::ops::Bound;
 use std::path::PathBuf;
@@ -68,7 +67,7 @@ impl Redb {
     /// Returns the file and its format. The tables of an unknown format are not touched.
     fn open_file(&self) -> Result<(File, u32), redb::Error> {
         if let Some(folder) = self.path.parent() {
-            fs::create_dir_all(folder)?;
+            crate::io::private_file::create_dir(folder)?;
         }
         let file = crate::io::private_file::open(&self.path)?;
         // By default redb verifies checksums only after a crash.

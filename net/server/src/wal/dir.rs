@@ -110,7 +110,7 @@ impl WalDir {
     /// Creates the directory, and keeps other processes out of it until this one ends.
     pub(crate) fn lock(&mut self) -> io::Result<()> {
         if self.lock.is_none() {
-            fs::create_dir_all(&self.path)?;
+            private_file::create_dir(&self.path)?;
             let file = private_file::open(&self.path.join(LOCK))?;
             file.try_lock().map_err(|error| match error {
                 TryLockError::WouldBlock => io::Error::new(ErrorKind::ResourceBusy, "it is in use by another process"),
@@ -124,7 +124,7 @@ impl WalDir {
     /// Removes what earlier saves and attempts have left. A file whose sync has failed is never written again.
     pub fn clear(&mut self) -> io::Result<()> {
         self.lock()?;
-        fs::create_dir_all(&self.path)?;
+        private_file::create_dir(&self.path)?;
         let stale = [manifest::NAME, REJECTED].map(|name| self.path.join(name)).into_iter().chain(logs(&self.path));
         stale.filter(|path| path.exists()).try_for_each(fs::remove_file)
     }

@@ -63,7 +63,7 @@ impl RecordFile {
 
     pub(super) fn write(&self, content: &Content) -> io::Result<()> {
         let (dir, temporary) = (self.0.parent().expect("it was joined to one"), self.0.with_extension("new"));
-        std::fs::create_dir_all(dir)?;
+        private_file::create_dir(dir)?;
         let mut file = private_file::open(&temporary)?;
         file.set_len(0)?;
         file.write_all(&serde_json::to_vec_pretty(content)?)?;

@@ -66,7 +66,7 @@ impl LocalCore {
 
 fn open_or_create(env: &Env) -> Result<Store, StoreError> {
     let ((path, identity), dir) = (store_of(&env.facts), &env.facts.settings.node().data_dir);
-    std::fs::create_dir_all(dir).map_err(|source| StoreError::Io { path: dir.clone(), source })?;
+    crate::io::private_file::create_dir(dir).map_err(|source| StoreError::Io { path: dir.clone(), source })?;
     let mut store = Store::open(&path, &identity)?.map_or_else(|| Store::create(&path, &identity, Use::Join), Ok)?;
     store.survive_write_failures();
     store.require(FeatureVersion::V3);
