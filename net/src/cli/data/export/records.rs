@@ -197,16 +197,28 @@ impl Publisher {
             if listed.end < queue.end {
                 return Err(BrokerError::Fatal(RECREATED.to_owned()));
             }
-            let unexplained = queue.doubt_from.unwrap_or(queue.end);
+            let (unexplained, holes) = (queue.doubt_from.unwrap_or(queue.end), &queue.holes);
+            let is_own = |it: &ConsumerRecord| {
+                key_of(it).starts_with(&self.prefix) || key_of(it).starts_with(KEY_PREFIX.as_bytes())
+            };
+            let has_news = unexplained < listed.end || !holes.is_empty();
+            let mut is_due = has_news && self.can_read && (is_watching || queue.doubt_from.is_some());
+            let recent = holes.first().map_or(unexplained, |hole| hole.start).max(listed.start)..listed.end;
+            // Another exporter of the topic adds records all the time. Those are no reason to read all since the start.
+            if is_due
+                && queue.doubt_from.is_none()
+                && !recent.is_empty()
+                && let Ok(records) = topic.read(queue.partition, recent).await?
+            {
+                let is_new = |offset| offset >= unexplained || holes.iter().any(|hole| hole.contains(&offset));
+                is_due = records.iter().any(|it| is_own(it) && is_new(it.offset.cast_unsigned()));
+            }
             let first = if is_watching { queue.watched_from.min(unexplained) } else { unexplained }.max(listed.start);
-            let is_due = (unexplained < listed.end || queue.has_hole) && (is_watching || queue.doubt_from.is_some());
-            if is_due && self.can_read && first < listed.end {
+            if is_due && first < listed.end {
                 match topic.read(queue.partition, first..listed.end).await? {
                     Ok(mut records) => {
                         listed.end = listed.end.max(end_of(&records));
-                        records.retain(|it| {
-                            key_of(it).starts_with(&self.prefix) || key_of(it).starts_with(KEY_PREFIX.as_bytes())
-                        });
+                        records.retain(is_own);
                         queue.record_tail(&records, unexplained);
                     }
                     Err(why) => {
@@ -218,7 +230,7 @@ impl Publisher {
                     }
                 }
             }
-            (queue.end, queue.doubt_from, queue.has_hole) = (listed.end, None, false);
+            (queue.end, queue.doubt_from, queue.holes) = (listed.end, None, Vec::new());
         }
         Ok(())
     }
@@ -278,8 +290,8 @@ struct Queue {
     end: u64,
     /// From this offset on, the partition may have records that were not acknowledged. Nothing is sent before a check.
     doubt_from: Option<u64>,
-    /// Whether acknowledgements have skipped an offset since the last check.
-    has_hole: bool,
+    /// The offsets that acknowledgements have skipped since the last check, ascending.
+    holes: Vec<Range<u64>>,
     /// Where the records begin that a delayed request of the last run can repeat.
     watched_from: u64,
     tail: Tail,
@@ -297,7 +309,7 @@ impl Queue {
             batch_bytes: BATCH_BYTES,
             end,
             doubt_from: Some(start),
-            has_hole: false,
+            holes: Vec::new(),
             watched_from: start,
             tail: Tail::default(),
             oversized: 0,
@@ -349,7 +361,8 @@ impl Queue {
                     if offset < self.end {
                         return Err(BrokerError::Fatal(RECREATED.to_owned()));
                     }
-                    (self.has_hole, self.end) = (self.has_hole || offset > self.end, offset + 1);
+                    self.holes.extend((offset > self.end).then_some(self.end..offset));
+                    self.end = offset + 1;
                     self.entries.pop_front();
                 }
                 Err(KrafkaError::Broker {
