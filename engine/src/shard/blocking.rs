@@ -688,6 +688,28 @@ mod tests {
     }
 
     #[test]
+    fn a_shared_read_answers_only_a_waiter_that_has_found_nothing_before_it() {
+        let mut cluster = Cluster::start_with_core(3, 1, 3, 2, Config::default());
+        cluster.run_for(5);
+        let (read, blocked) = (command("xread streams s 0-0"), command("xread block 1000 streams s 0-0"));
+        let nothing = execute(&mut cluster, read.as_bytes());
+        execute(&mut cluster, command("xadd s 1-1 f v").as_bytes());
+        let entries = execute(&mut cluster, read.as_bytes());
+        for (read_at, reply_count) in [(9, 0), (10, 0), (11, 1)] {
+            let (mut client, mut blocking) = (Client::default(), Blocking::new(cluster.engine(NodeId(1)).settings()));
+            let task = Task::new(GroupId(0), slot_of(b"s"), blocked.as_bytes());
+            blocking.add(client.now, (), &[task], Duration::from_secs(1));
+            for (index, answer) in [(10, &nothing), (read_at, &entries)] {
+                let id = crate::base::ids::EntryId { epoch: crate::base::ids::Epoch(1), index: LogIndex(index) };
+                let errand = blocking.take_due(&client, NodeId(2)).unwrap().errand;
+                let at = Position { group: GroupId(0), loss_gen: 0, id };
+                blocking.record(&mut client, errand, &Response::Done(at, answer));
+            }
+            assert_eq!(client.replies.len(), reply_count, "{read_at}");
+        }
+    }
+
+    #[test]
     fn a_pop_keeps_its_timeout_at_a_node_that_is_cut_off_and_its_late_result_is_given_back() {
         let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
         let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config);

@@ -100,9 +100,10 @@ impl Leading<'_> {
             }
             // The budget may have ended the usual checks before these.
             topics.iter().for_each(|topic| self.wake_if_ready(shared, now, topic));
+            let may_go_on = shared.applying.stint(&mut shared.scheduler, allowance).budget.spend(topics.len());
             if last == through {
                 return Stop::Done;
-            } else if shared.applying.stint(&mut shared.scheduler, allowance).budget.is_spent() {
+            } else if !may_go_on {
                 return Stop::Spent;
             }
         }

@@ -50,7 +50,7 @@ impl Effects {
     }
 
     /// As [`Effects::note_idle`], for some writes of a transaction. Records the side effects of the others.
-    #[cold]
+    #[inline(never)]
     pub(crate) fn record_details(&mut self, index: LogIndex, details: &Details, log: &Log) {
         self.idle_writes.drop_while(|(idle, _)| *idle < log.first());
         details.idle_writes.iter().for_each(|position| self.idle_writes.push_back((index, *position)));

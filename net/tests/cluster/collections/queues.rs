@@ -98,7 +98,10 @@ fn a_blocked_reader_gets_an_entry_that_the_next_command_removes() {
                 "[[{t}s [[1-1 [f a]] [1-2 [f b]]]] [{t}u [[1-1 [f c]]]]]"
             ]
         );
-        run(writer, "DEL {t}u");
+        run(writer, "DEL {t}s {t}u");
+        let mut twice = wait_at(&cluster.resp(node), "XREAD BLOCK 0 STREAMS {t}s {t}s $ $", 1);
+        run(writer, "XADD {t}s 1-1 f a");
+        assert_eq!(show(&twice.receive()), "[[{t}s [[1-1 [f a]]]] [{t}s [[1-1 [f a]]]]]");
     }
     cluster.assert_equal(&ALL);
 }

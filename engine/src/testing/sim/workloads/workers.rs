@@ -4,6 +4,7 @@
 //! They check that
 //! - an element ends up stored or delivered, once. It may be lost only with a pop whose own node has stopped;
 //! - the ids of a stream rise with the log, whatever the clocks say, and it counts each append once;
+//! - a blocked `XREAD` from `$` gets only entries after those that were acknowledged before it was sent;
 //! - a script with a request id runs once, no two see the same count, and none sees the writes of an aborted one.
 //!
 //! The judge compares digests meanwhile, which covers replicas that apply all this during a snapshot of several pages.
@@ -32,8 +33,9 @@ use crate::util::flat::FlatMap;
 /// The seeds whose clients use collections, scripts and blocking pops, if there is a consistent core.
 pub const COLLECTION_SEEDS: Range<u64> = 13_000_000..14_000_000;
 
-pub(in crate::testing::sim) const SOMETIMES: [&str; 3] = [DELIVERED, LEFT, REPEATED];
+pub(in crate::testing::sim) const SOMETIMES: [&str; 4] = [DELIVERED, READ, LEFT, REPEATED];
 const DELIVERED: &str = "a blocking pop got an element";
+const READ: &str = "a blocked XREAD got an entry";
 const LEFT: &str = "a blocked client left";
 const REPEATED: &str = "a script was sent again";
 
@@ -86,6 +88,8 @@ enum Pending {
         leaves: bool,
     },
     Append,
+    /// With the last id that had been acknowledged.
+    Read(Vec<u64>),
     Count(u64),
     Sketch(sketches::Write),
     /// Its source may be missing, or too large for an earlier feature version.
@@ -168,6 +172,10 @@ impl Workers {
                 Pending::Other,
             ),
             10 => ([Counting::Abort, Counting::Read][rng.usize(..2)].of(&counter).as_bytes().to_vec(), Pending::Other),
+            12.. if may_block && number.is_multiple_of(5) => {
+                let read = line(&format!("xread block {} streams {{q}}s $", rng.u8(1..30)));
+                (read, Pending::Read(self.ids.values().last().cloned().unwrap_or_default()))
+            }
             12.. if may_block => {
                 let timeout = f64::from(rng.u8(1..30)) / 1000.0;
                 later_parts.push(line(&format!("blpop {} {timeout}", LISTS[2])));
@@ -223,8 +231,13 @@ impl Workers {
                 return leaves.then_some(LEFT);
             }
             (Pending::Append, Some(Answer::Bulk(_))) => {
-                self.ids
-                    .insert(at.id.index, texts(answer)[0].split('-').filter_map(|half| half.parse().ok()).collect());
+                self.ids.insert(at.id.index, halves_of(&texts(answer)[0]));
+            }
+            (Pending::Read(last), Some(answered)) if !matches!(answered, Answer::Error(_)) => {
+                // The name of the stream comes first, and each entry has its id and one field.
+                let ids: Vec<_> = texts(answer).iter().skip(1).step_by(3).map(|id| halves_of(id)).collect();
+                assert!([&last].into_iter().chain(&ids).is_sorted_by(|a, b| a < b), "{ids:?} is read after {last:?}");
+                return ids.first().map(|_| READ);
             }
             (Pending::Count(id), Some(Answer::Int(count @ ..1_000_000))) => {
                 assert_eq!(*self.counts.entry(count).or_insert(id), id, "two scripts have counted to {count}");
@@ -241,6 +254,10 @@ impl Workers {
         }
         None
     }
+}
+
+fn halves_of(id: &str) -> Vec<u64> {
+    id.split('-').filter_map(|half| half.parse().ok()).collect()
 }
 
 /// Draws a write to sorted sets that, with both their members, are large enough to be renamed and copied by sharing pages.
