@@ -35,6 +35,7 @@ use std::time::Duration;
 use std::{fmt, thread};
 
 use quorate_client::wire::Level;
+use quorate_engine::ids::Slot;
 use quorate_engine::machine::floor;
 
 use crate::client::polling::Client;
@@ -297,6 +298,8 @@ enum Event {
     },
     /// A position that holds no message.
     Vacant(Position),
+    /// A command that records a clean end: nothing above the checkpoint was written, by this run or an earlier one.
+    Seal(Slot, Vec<u8>),
     /// The broker has this many offsets beyond the events so far.
     Lag(u64),
     Warning(String),

@@ -179,10 +179,11 @@ fn offset_seconds(zone: &str) -> Option<i64> {
     let signed = named.unwrap_or(zone);
     let unsigned = signed.strip_prefix(['+', '-', '\u{2212}'])?;
     let (offset, name) = unsigned.split_at(unsigned.find([' ', '[']).unwrap_or(unsigned.len()));
+    let is_word = |word: &[u8]| !word.is_empty() && word.iter().all(u8::is_ascii_alphabetic);
     // Two letters could be a misplaced AM or PM.
     let is_name = match name.trim_start().as_bytes() {
         [] | [b'(', .., b')'] | [b'[', .., b']'] => true,
-        letters => letters.len() > 2 && letters.iter().all(u8::is_ascii_alphabetic),
+        name => name.len() > 2 && name.split(|b| b"/_-".contains(b)).all(is_word),
     };
     let (hours, minutes) =
         offset.split_once(':').or(offset.split_at_checked(2).filter(|_| offset.len() > 2)).unwrap_or((offset, "00"));
@@ -254,6 +255,9 @@ mod tests {
             ("2100-03-01", 47_541 * day),
             ("1970-01-01T01:00", 3_600_000_000_000),
             ("1970-01-01T02:00:00+02:00", 0),
+            ("1970-01-01 01:00 +01:00 Europe/Paris", 0),
+            ("1969-12-31 19:00 -05:00 America/New_York", 0),
+            ("1969-12-31 19:00 -05:00 America/Port-au-Prince", 0),
             ("1970-01-01T00:00:00.5-00:30", 1_800_500_000_000),
         ] {
             assert_eq!(TimeUnit::Unknown.read(text.as_bytes()), Some(nanos), "{text}");

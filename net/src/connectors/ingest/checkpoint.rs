@@ -59,18 +59,25 @@ pub(super) struct Checkpoint {
     open: BTreeMap<Position, bool>,
     /// Those that the update in flight covers.
     covered: Vec<Position>,
+    /// The sequence of the latest update.
+    sent: Option<u64>,
 }
 
 impl Checkpoint {
     pub(super) fn new(feed: &str, partition: Option<i32>) -> Self {
         let owner = partition.map_or_else(|| feed.to_owned(), |partition| format!("{feed}\n{partition}"));
         let (sequence, time) = (Mark::new(&owner, "sequence"), Mark::new(&owner, "time"));
-        Self { partition, sequence, time, open: BTreeMap::new(), covered: Vec::new() }
+        Self { partition, sequence, time, open: BTreeMap::new(), covered: Vec::new(), sent: None }
     }
 
     pub(super) fn load(&self, marks: &mut Marks<'_>) -> Result<Option<Position>, String> {
         let position = marks.read(&self.sequence)?.zip(marks.read(&self.time)?);
         Ok(position.map(|(sequence, time_ns)| Position { sequence, time_ns, partition: self.partition }))
+    }
+
+    /// Loads the checkpoint of a feed whose positions have no time.
+    pub(super) fn load_sequence(&self, marks: &mut Marks<'_>) -> Result<Option<u64>, String> {
+        marks.read(&self.sequence)
     }
 
     pub(super) fn store(&self, marks: &mut Marks<'_>, position: Position) -> Result<(), String> {
@@ -86,8 +93,9 @@ impl Checkpoint {
         self.open.insert(position, true);
     }
 
-    /// Returns two commands to send in order, if the checkpoint can advance.
-    pub(super) fn begin_update(&mut self) -> Option<(Slot, [Vec<u8>; 2])> {
+    /// Returns the commands for the time and the sequence, to send in order, if more messages can be covered. An update
+    /// without commands may end at once.
+    pub(super) fn begin_update(&mut self) -> Option<(Slot, [Option<Vec<u8>>; 2])> {
         if !self.covered.is_empty() {
             return None;
         }
@@ -95,7 +103,12 @@ impl Checkpoint {
             self.covered.push(first.remove_entry().0);
         }
         let time_ns = self.covered.iter().map(|position| position.time_ns).max()?;
-        Some((self.time.slot(), [self.time.raise(time_ns), self.sequence.raise(self.covered.last()?.sequence)]))
+        let sequence = self.covered.last()?.sequence;
+        // MQTT has no times, and its QoS 0 messages share a sequence. Kafka needs its time mark to load, even if it is 0.
+        let has_time = time_ns > 0 || self.partition.is_some();
+        let is_needed = self.sent.replace(sequence) != Some(sequence) || has_time;
+        let commands = [has_time.then(|| self.time.raise(time_ns)), is_needed.then(|| self.sequence.raise(sequence))];
+        Some((self.time.slot(), commands))
     }
 
     /// Returns the messages that may now be acknowledged.
@@ -118,9 +131,20 @@ mod tests {
         assert_eq!(checkpoint.begin_update(), None);
         checkpoint.record_handled(positions[0]);
         let (_, commands) = checkpoint.begin_update().expect("two are handled");
-        assert_eq!(commands, [checkpoint.time.raise(20), checkpoint.sequence.raise(2)]);
+        assert_eq!(commands, [checkpoint.time.raise(20), checkpoint.sequence.raise(2)].map(Some));
         checkpoint.record_handled(positions[2]);
         assert_eq!(checkpoint.begin_update(), None, "an update is in flight");
         assert_eq!(checkpoint.end_update(), positions[..2]);
+    }
+
+    #[test]
+    fn a_position_without_a_time_costs_one_command_and_its_repetition_none() {
+        let mut checkpoint = Checkpoint::new("s", None);
+        let position = Position { sequence: 7, time_ns: 0, partition: None };
+        for command in [Some(checkpoint.sequence.raise(7)), None] {
+            checkpoint.record_handled(position);
+            assert_eq!(checkpoint.begin_update().expect("it is handled").1, [None, command]);
+            assert_eq!(checkpoint.end_update(), [position]);
+        }
     }
 }

@@ -4,6 +4,9 @@
 //! A checkpoint keeps the id of the last packet, so that a hole also shows between two runs. Its sequence is a count of packets,
 //! which only grows, above the 16 bits of that id. Packets are acknowledged in order, once the checkpoint covers them.
 //!
+//! The broker flags as redelivered whatever it had sent, applied or not. So the mark `run` is odd while a run may have written
+//! above the checkpoint, and even after a clean end. The mark `session` numbers the sessions that were new at a start.
+//!
 //! # Threads
 //! One thread drives the connection and blocks when the writer is behind. The writer never blocks on it: the request channel
 //! has room for an acknowledgement of every packet id, and nothing waits while it holds the lock. A second connection, on its
@@ -17,7 +20,7 @@ use std::sync::mpsc::SyncSender;
 use std::thread;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use rumqttc::Event::{Incoming, Outgoing};
 use rumqttc::{
     Client, ConnectReturnCode, Connection, ConnectionError, MqttOptions, Packet, Publish, QoS, SubscribeReasonCode,
@@ -44,20 +47,23 @@ pub(super) fn open(mut setup: Setup<'_>, host: &str, port: u16, filter: &str) ->
         options
     };
     let feed = format!("{name}\n{host}:{port}");
-    let mark = Mark::new(&feed, "session");
-    let stored = Checkpoint::new(&feed, None).load(&mut setup.marks)?.map_or(0, |position| position.sequence);
+    let (session_mark, run_mark) = (Mark::new(&feed, "session"), Mark::new(&feed, "run"));
+    let stored = Checkpoint::new(&feed, None).load_sequence(&mut setup.marks)?.unwrap_or(0);
     let last_id = u16::try_from(stored % (1 << u16::BITS)).expect("it is a remainder");
-    let state = Mutex::new(State { count: stored >> u16::BITS, drops: Drops::after(last_id), ..State::default() });
-    let had_session = setup.marks.has_reached(&mark, 0)?;
+    let (last_session, last_run) = (setup.marks.read(&session_mark)?, setup.marks.read(&run_mark)?);
+    let (run, mut drops) = (last_run.map_or(1, |last| (last + 1) | 1), Drops::after(last_id));
+    drops.is_caught_up = last_run.is_some_and(|last| last % 2 == 0);
+    let state = Mutex::new(State { count: stored >> u16::BITS, drops, ..State::default() });
     let mut options = options_for(&name);
     options.set_clean_session(false).set_manual_acks(true).set_max_packet_size(PACKET_BYTES_MAX, PACKET_BYTES_MAX);
     let (client, mut connection) = Client::new(options, REQUESTS_MAX);
-    let session = Arc::new(Session { client, events: setup.events.clone(), state });
+    let session = Arc::new(Session { client, events: setup.events.clone(), state, identified: Condvar::new() });
     let mut reader = Reader {
         session: Arc::clone(&session),
         filter: filter.to_owned(),
         mapper,
-        had_session,
+        had_session: last_session.is_some(),
+        seal: Some(Event::Seal(run_mark.slot(), run_mark.raise(run + 1))),
         retained: Retained::NewSession,
         is_subscribed: false,
         warns_of_retained: setup.plan.sequence.is_none(),
@@ -66,8 +72,11 @@ pub(super) fn open(mut setup: Setup<'_>, host: &str, port: u16, filter: &str) ->
     if let Some(Incoming(packet)) = connection.iter().next().transpose().map_err(|error| describe(&error))? {
         reader.handle_packet(packet)?;
     }
-    setup.marks.raise(&mark, 0)?;
-    session.state.lock().drops.may_overlap = record_filter(&mut setup.marks, (&feed, filter), reader.retained)?;
+    let number = last_session.unwrap_or(0) + u64::from(matches!(reader.retained, Retained::NewSession));
+    setup.marks.raise(&session_mark, number)?;
+    setup.marks.raise(&run_mark, run)?;
+    session.state.lock().drops.may_overlap =
+        record_filter(&mut setup.marks, (&feed, filter), (number, reader.retained))?;
     let (monitor, statistics) = Client::new(options_for(&format!("{name}-sys")), 8);
     let handle = Handle { session: Arc::clone(&session), monitor: monitor.clone() };
     let (watcher, filter) = (Arc::clone(&session), filter.to_owned());
@@ -78,14 +87,18 @@ pub(super) fn open(mut setup: Setup<'_>, host: &str, port: u16, filter: &str) ->
     Ok(Link { source, acknowledge, checkpoints: Some(Checkpoints::new(feed)), ended: Some(ended) })
 }
 
-/// Records that a session subscribes to a filter, and returns whether it may have another one too.
-fn record_filter(marks: &mut Marks<'_>, (feed, filter): (&str, &str), session: Retained) -> Result<bool, String> {
+/// Records that the session of this number subscribes to a filter, and returns whether it may have another one too.
+fn record_filter(
+    marks: &mut Marks<'_>,
+    (feed, filter): (&str, &str),
+    (number, session): (u64, Retained),
+) -> Result<bool, String> {
     let (known, mixed) = (Mark::new(&format!("{feed}\n{filter}"), "filter"), Mark::new(feed, "mixed"));
-    if matches!(session, Retained::ResumedSession) && !marks.has_reached(&known, 0)? {
-        marks.raise(&mixed, 0)?;
+    if matches!(session, Retained::ResumedSession) && !marks.has_reached(&known, number)? {
+        marks.raise(&mixed, number)?;
     }
-    marks.raise(&known, 0)?;
-    marks.has_reached(&mixed, 0)
+    marks.raise(&known, number)?;
+    marks.has_reached(&mixed, number)
 }
 
 /// What the threads share.
@@ -93,6 +106,8 @@ struct Session {
     client: Client,
     events: SyncSender<Event>,
     state: Mutex<State>,
+    /// Signals [`State::is_identified`].
+    identified: Condvar,
 }
 
 #[derive(Default)]
@@ -105,6 +120,8 @@ struct State {
     /// Messages with an id since the last probe.
     unprobed: u64,
     is_probe_due: bool,
+    /// Whether the broker has told its version, or the wait for that is over.
+    is_identified: bool,
     connections: u64,
     is_connected: bool,
     is_closed: bool,
@@ -173,7 +190,9 @@ impl Session {
 
     fn handle_statistic(&self, publish: &Publish) {
         if publish.topic == VERSION_TOPIC {
-            self.state.lock().drops.is_mosquitto = publish.payload.starts_with(b"mosquitto");
+            let mut state = self.state.lock();
+            (state.drops.is_mosquitto, state.is_identified) = (publish.payload.starts_with(b"mosquitto"), true);
+            self.identified.notify_one();
         } else if let Ok(count) = String::from_utf8_lossy(&publish.payload).parse()
             && self.state.lock().drops.record_counter(count)
         {
@@ -246,6 +265,8 @@ struct Reader {
     mapper: Mapper,
     /// Whether the broker should know this client.
     had_session: bool,
+    /// Sent once the writer has every message that an earlier run may have written.
+    seal: Option<Event>,
     retained: Retained,
     is_subscribed: bool,
     /// Whether the warning about unnumbered retained copies is still due.
@@ -318,6 +339,9 @@ impl Reader {
             Packet::Publish(publish) => self.handle_publish(&publish),
             _ => {}
         }
+        if let Some(seal) = self.seal.take_if(|_| self.session.state.lock().drops.is_caught_up) {
+            self.session.send(seal);
+        }
         Ok(())
     }
 
@@ -343,6 +367,11 @@ impl Reader {
         let mut state = self.session.state.lock();
         if publish.qos == QoS::AtMostOnce {
             return (state.stay(), Novelty::New);
+        }
+        if publish.dup && self.is_unprotected {
+            // Redeliveries can arrive before the version, which decides what their ids mean.
+            self.session.identified.wait_while_for(&mut state, |state| !state.is_identified, VERSION_WAIT);
+            state.is_identified = true;
         }
         let (novelty, position) = (state.drops.record_packet(publish), state.advance());
         state.unacknowledged.insert(position.sequence, publish.pkid);
@@ -401,6 +430,7 @@ const PACKET_BYTES_MAX: usize = 256 << 20;
 const REQUESTS_MAX: usize = 1 << 17;
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const VERSION_WAIT: Duration = Duration::from_secs(3);
 /// A broker that has not named itself by then is reported as unknown.
 const UNKNOWN_AFTER_CHECKS: u64 = 15;
 /// Mosquitto's default for messages in flight. Fewer cannot have filled the queue of a connected client.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_client::clock;
 use quorate_client::wire::Level;
+use quorate_engine::ids::Slot;
 use quorate_engine::time::Instant;
 
 use super::attempt::{Arrival, Attempt};
@@ -33,6 +34,8 @@ pub(super) struct Writer<'a> {
     outage: Option<(Instant, String)>,
     /// When the reader reconnected. The outage ends with the next message, or once the connection has lasted.
     reconnected_at: Option<Instant>,
+    /// See [`Event::Seal`].
+    seal: Option<(Slot, Vec<u8>)>,
     is_stall_reported: bool,
     tally: Tally,
     notify: &'a mut dyn FnMut(Notice<'_>),
@@ -42,7 +45,8 @@ pub(super) struct Writer<'a> {
 enum Owner {
     /// The id of a pending message, and the index of the command if the write is one.
     Message(u64, Option<usize>),
-    CheckpointTime,
+    /// A mark that no acknowledgement waits for.
+    Mark,
     CheckpointSequence(Option<i32>),
     Floor,
 }
@@ -76,6 +80,7 @@ impl<'a> Writer<'a> {
             held: (!plan.skips).then(Vec::new),
             outage: None,
             reconnected_at: None,
+            seal: None,
             is_stall_reported: false,
             tally: Tally::default(),
             notify,
@@ -133,6 +138,7 @@ impl<'a> Writer<'a> {
                 }
             }
             if let Some(end) = end.take_if(|_| self.lanes.is_empty()) {
+                self.seal();
                 return end;
             }
             if now.since(checked_at) >= CHECK_INTERVAL {
@@ -146,6 +152,19 @@ impl<'a> Writer<'a> {
             if is_idle {
                 self.lanes.wait(IDLE_TIME);
             }
+        }
+    }
+
+    /// Records a clean end. A failure only makes the next run doubt redeliveries, so it is no error.
+    fn seal(&mut self) {
+        // The outcome of a held message's write may be unknown.
+        let is_covered = self.held.as_ref().is_none_or(Vec::is_empty);
+        let Some((slot, command)) = self.seal.take().filter(|_| is_covered) else { return };
+        let job = Job { owner: Owner::Mark, level: Level::Commit, command, unless: None, is_repeatable: true };
+        self.lanes.push(slot, job);
+        let started = clock::now();
+        while self.lanes.poll(clock::now()).is_empty() && clock::now().since(started) < SEAL_TIME {
+            self.lanes.wait(IDLE_TIME);
         }
     }
 
@@ -167,6 +186,7 @@ impl<'a> Writer<'a> {
                 position.into_iter().for_each(|position| self.link.record_handled(position));
             }
             Event::Vacant(position) => self.link.record_handled(position),
+            Event::Seal(slot, command) => self.seal = Some((slot, command)),
             Event::Lag(lag) => (self.notify)(Notice::Lag(lag)),
             Event::Warning(text) => (self.notify)(Notice::Warning(&text)),
             Event::Outage(why) => {
@@ -248,7 +268,7 @@ impl<'a> Writer<'a> {
             (_, Verdict::Refused(why) | Verdict::Unsupported(why)) => {
                 return Err(format!("cannot store the feed's position in the cluster: {why}"));
             }
-            (Owner::CheckpointTime, _) => {}
+            (Owner::Mark, _) => {}
             (Owner::CheckpointSequence(partition), _) => self.on_checkpoint(partition),
         }
         Ok(())
@@ -339,14 +359,18 @@ impl<'a> Writer<'a> {
     }
 
     fn update_checkpoint(&mut self) {
+        let mut unchanged = Vec::new();
         for (partition, checkpoint) in self.link.checkpoints.iter_mut().flat_map(Checkpoints::iter_mut) {
             let Some((slot, commands)) = checkpoint.begin_update() else { continue };
-            for (owner, command) in
-                [Owner::CheckpointTime, Owner::CheckpointSequence(partition)].into_iter().zip(commands)
-            {
+            if commands == [None, None] {
+                unchanged.push(partition);
+            }
+            for (owner, command) in [Owner::Mark, Owner::CheckpointSequence(partition)].into_iter().zip(commands) {
+                let Some(command) = command else { continue };
                 self.lanes.push(slot, Job { owner, level: Level::Commit, command, unless: None, is_repeatable: true });
             }
         }
+        unchanged.into_iter().for_each(|partition| self.on_checkpoint(partition));
     }
 
     fn check_templates(&self) -> Result<(), String> {
@@ -397,4 +421,5 @@ const IDLE_TIME: Duration = Duration::from_millis(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long queued input and writes in flight may take after a request to stop.
 const DRAIN_TIME: Duration = Duration::from_secs(8);
+const SEAL_TIME: Duration = Duration::from_secs(2);
 const HEALTHY_AFTER: Duration = Duration::from_secs(3);

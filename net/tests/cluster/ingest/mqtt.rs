@@ -164,6 +164,36 @@ fn unnumbered_messages_survive_a_restart_of_the_broker_but_those_of_a_killed_rea
 }
 
 #[test]
+fn unnumbered_messages_are_counted_exactly_across_clean_stops() {
+    let Some(mqtt) = Fixture::start("max_queued_messages 0") else { return };
+    mqtt.register();
+    mqtt.publish_keys(1..=4_999);
+    for _ in 0..3 {
+        let mut keys = (1..5_000).step_by(100).map(|number| format!("count:{number}"));
+        let Some(next) = keys.find(|key| get(&mqtt.cluster, key).is_none()) else { break };
+        counting(&mqtt.cluster, &mqtt.url()).stop_at(&mqtt.cluster, &next, 1).exits(0, &["errors: 0"]);
+    }
+    mqtt.publish_keys(5_000..=5_000);
+    counting(&mqtt.cluster, &mqtt.url()).has_counted(&mqtt.cluster, 5_000, &["errors: 0"]);
+}
+
+#[test]
+fn a_new_session_forgets_the_filters_of_the_old_one() {
+    let Some(mut mqtt) = Fixture::persistent("") else { return };
+    mqtt.register();
+    mqtt.retain("u/1", "wider", 1);
+    mqtt.ingest("#").stop_at(&mqtt.cluster, "wider", 1).exits(0, &[]);
+    mqtt.server.stop();
+    std::fs::remove_file(mqtt.server.folder.path().join("mosquitto.db")).expect("the broker has saved");
+    mqtt.server.restart();
+    mqtt.retain("t/1", "a", 1);
+    mqtt.ingest("t/#").stop_at(&mqtt.cluster, "a", 1).exits(1, &["lost this reader's session"]);
+    mqtt.publish_keys(1..=1_001);
+    mqtt.server.restart();
+    mqtt.ingest("t/#").wait_for_output("lost 1 messages");
+}
+
+#[test]
 fn drops_are_reported_although_a_restart_resets_the_counter() {
     let Some(mut mqtt) = Fixture::persistent("") else { return };
     mqtt.register();

@@ -200,6 +200,24 @@ fn a_stream_that_cannot_be_recognised_stops_the_feed_until_a_consumer_names_the_
 }
 
 #[test]
+fn an_earlier_backup_or_an_emptied_stream_is_not_taken_for_a_new_one() {
+    let Some(mut nats) = Nats::start(Config::default()) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    nats.publish(1..=2);
+    nats.copy_folder("store", "backup");
+    nats.create(Config::default());
+    nats.publish(1..=2);
+    nats.counting(&cluster, "s").has_counted(&cluster, 2, &[]);
+    nats.copy_folder("backup", "store");
+    nats.counting(&cluster, "s").exits(1, &["cannot tell whether this is the NATS stream"]);
+    nats.create(Config::default());
+    nats.publish(1..=5);
+    nats.with(async |context| Ok(context.get_stream("S").await?.purge().await?));
+    nats.counting(&cluster, "s").exits(1, &["cannot tell whether this is the NATS stream"]);
+    assert_counted(&cluster, 2);
+}
+
+#[test]
 fn a_stream_that_lost_its_end_stops_the_feed_and_the_advice_counts_each_message_once() {
     let Some(mut nats) = Nats::start(Config::default()) else { return };
     let cluster = Cluster::start(&Shape::one());

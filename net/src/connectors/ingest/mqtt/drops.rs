@@ -19,14 +19,16 @@ pub(super) struct Drops {
     pub(super) may_overlap: bool,
     /// The id of the newest packet, in this run or an earlier one.
     last_id: Option<u16>,
-    /// Whether this run has had a packet that was sent for the first time.
-    has_original: bool,
-    /// Whether this connection has had none yet.
+    /// Whether no earlier run can have written a packet after `last_id`.
+    pub(super) is_caught_up: bool,
+    /// Whether this connection has had no packet yet that was sent for the first time.
     is_resuming: bool,
     /// Skipped ids that have not been reported.
     skipped: u64,
     /// The same for holes that overlapping filters explain.
     doubtful: u64,
+    /// Doubtful ids that the counter can no longer confirm.
+    unconfirmed: u64,
     is_rewound: bool,
     counter: Option<u64>,
 }
@@ -47,6 +49,7 @@ impl Drops {
 
     pub(super) fn record_new_session(&mut self) {
         (self.last_id, self.is_resuming) = (Some(u16::MAX), false);
+        (self.is_caught_up, self.may_overlap) = (true, false);
     }
 
     pub(super) fn record_disconnect(&mut self) {
@@ -55,6 +58,9 @@ impl Drops {
 
     /// Records the broker's counter and returns whether it shows new drops. It falls when the broker restarts.
     pub(super) fn record_counter(&mut self, counter: u64) -> bool {
+        if Some(counter) < self.counter {
+            self.unconfirmed += std::mem::take(&mut self.doubtful);
+        }
         self.counter.replace(counter) != Some(counter) && counter > 0
     }
 
@@ -73,14 +79,20 @@ impl Drops {
         }
         self.last_id = Some(publish.pkid);
         self.is_resuming &= publish.dup;
-        self.has_original |= !publish.dup;
-        if !publish.dup || (self.has_original && self.is_mosquitto) { Novelty::New } else { Novelty::Unknown }
+        self.is_caught_up |= !publish.dup;
+        if !publish.dup || (self.is_caught_up && self.is_mosquitto) { Novelty::New } else { Novelty::Unknown }
     }
 
     /// Describes a loss that has not been reported.
     pub(super) fn take_loss(&mut self) -> Option<String> {
         if self.is_mosquitto && std::mem::take(&mut self.is_rewound) {
             return Some(REWOUND.to_owned());
+        }
+        if let count @ 1.. = std::mem::take(&mut self.unconfirmed) {
+            return Some(format!(
+                "up to {count} messages may be lost: the MQTT broker skipped their packet ids, and restarted before its \
+                 count of drops could confirm that; raise its max_queued_messages"
+            ));
         }
         let is_confirmed = self.skipped + self.doubtful <= self.counter.unwrap_or(0);
         let take = |count: &mut u64, is_proven| if is_proven { std::mem::take(count) } else { 0 };
@@ -104,8 +116,9 @@ impl Drops {
 const IDS: u64 = 65_535;
 /// The most ids that overlapping filters are assumed to skip at once.
 const OVERLAP_MAX: u64 = 7;
-const REWOUND: &str = "messages may be lost: the MQTT broker's packet ids went back, so it has restarted from an older save \
-                       or dropped over 32,000 messages; lower its autosave_interval, or raise max_queued_messages";
+const REWOUND: &str = "messages may be lost or applied twice: the MQTT broker's packet ids went back, so it has \
+                       restarted from an older save or dropped over 32,000 messages; lower its autosave_interval, or \
+                       raise max_queued_messages";
 
 #[cfg(test)]
 mod tests {
@@ -140,6 +153,18 @@ mod tests {
         drops.may_overlap = true;
         assert_eq!(loss_after(&mut drops, &[40_008, 40_010]), "");
         assert!(loss_after(&mut drops, &[40_111]).starts_with("lost 100 "));
+    }
+
+    #[test]
+    fn doubt_ends_with_the_counter_and_overlap_with_the_session() {
+        let mut drops = Drops { is_mosquitto: true, may_overlap: true, ..Drops::after(3) };
+        drops.record_counter(2);
+        assert_eq!(loss_after(&mut drops, &[9]), "");
+        drops.record_counter(0);
+        assert!(loss_after(&mut drops, &[10]).starts_with("up to 5 messages may be lost"));
+        assert_eq!(loss_after(&mut drops, &[11]), "");
+        drops.record_new_session();
+        assert!(loss_after(&mut drops, &[2]).starts_with("lost 1 "));
     }
 
     #[test]

@@ -68,10 +68,14 @@ impl Identity {
         let oldest_ns = (state.messages > 0).then(|| nanos(state.first_timestamp));
         // A new stream and its messages are later than all that was read, and no message predates its stream.
         let is_old = created_ns <= read.time_ns || oldest_ns.is_some_and(|ns| ns <= read.time_ns || ns < created_ns);
+        // An empty stream may be the same. That matters only if it has discarded messages that were not read.
+        let is_new = match oldest_ns {
+            Some(_) => state.first_sequence <= read.sequence.max(1),
+            None => state.last_sequence <= read.sequence,
+        };
         if is_old && created_ns >= self.origin_ns {
             Relation::Same
-        } else if is_old || oldest_ns.is_none() || state.first_sequence <= read.sequence.max(1) {
-            // An empty stream may be the same, but it has nothing that could be applied twice.
+        } else if is_new && !is_old {
             Relation::Recreated
         } else {
             Relation::Unknown
@@ -100,13 +104,17 @@ impl Identity {
                 Relation::Unknown if is_numbered && consumer.floor().is_none() => {
                     return Err(format!(
                         "cannot tell whether this is the NATS stream that was read through sequence {}: it has another \
-                         creation time, and neither those messages nor this reader's consumer; if it was recreated, use a \
-                         new --source; otherwise some later messages may have been applied too, so check the data and {}",
+                         creation time, and lacks this reader's consumer; if it was recreated, use a new --source; otherwise \
+                         it may hold messages that were applied, or have discarded unread ones, so check the data and {}",
                         read.sequence,
                         consumer.how_to_start_at("the first message that is missing")
                     ));
                 }
-                Relation::Unknown => {}
+                Relation::Unknown => {
+                    let text = "the NATS stream may have been replaced since the last run, so messages that it has \
+                                discarded are not reported";
+                    let _ = setup.events.send(Event::Warning(text.to_owned()));
+                }
             }
         }
         // Earlier releases leave a consumer without an origin. The first also left no checkpoint, only its source's records.
