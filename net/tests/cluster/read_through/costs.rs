@@ -1,14 +1,18 @@
-//! A miss reads only what the same query reads in `psql`. Everything else is locked, or fails when it is read.
+//! Misses read only what they need, and read it once. Everything else is locked, or fails when it is read.
 
 use super::*;
 
 #[test]
 fn a_miss_reads_only_its_own_rows() {
-    on_one_server(&[misses_and_writes_touch_only_their_partitions, a_view_computes_only_the_missing_ids]);
+    on_one_server(&[
+        misses_and_writes_touch_only_their_partitions,
+        a_view_computes_only_the_missing_ids,
+        misses_share_what_each_would_read_whole,
+    ]);
 }
 
-fn start(database: &Database, maps: &[String]) -> Cluster {
-    let shape = with_sink(Shape::one().partitions(1), &database.address()).set("sink", "read_through", "['*']");
+fn start(address: &str, maps: &[String]) -> Cluster {
+    let shape = with_sink(Shape::one().partitions(1), address).set("sink", "read_through", "['*']");
     let cluster = Cluster::start(&shape.set("sink", "tables", format!("{maps:?}")));
     assert_eq!(ask(&mut cluster.connect(1), "SET ready 1 ACK SINK"), Reply::ok());
     cluster
@@ -38,8 +42,10 @@ fn misses_and_writes_touch_only_their_partitions(database: &Database) {
             INSERT INTO t{n} VALUES ('a', $${first}$$, 'first'), ('b', $${second}$$, 'second')"
         ));
     }
-    let cluster =
-        start(database, &Vec::from_iter((0..ids.len()).map(|n| format!("{n}:<desk>:<id> -> t{n}(desk, id, v)"))));
+    let cluster = start(
+        &database.address(),
+        &Vec::from_iter((0..ids.len()).map(|n| format!("{n}:<desk>:<id> -> t{n}(desk, id, v)"))),
+    );
     let client = &mut cluster.connect(1);
     for (n, (kind, first, second, absent)) in ids.iter().enumerate() {
         database.ask(&format!("BEGIN; LOCK t{n}_other; PREPARE TRANSACTION 'held'"));
@@ -60,17 +66,45 @@ fn misses_and_writes_touch_only_their_partitions(database: &Database) {
 
 fn a_view_computes_only_the_missing_ids(database: &Database) {
     database.ask(
-        "CREATE TABLE fills AS SELECT n % 200 AS account, (n % 200 < 100)::integer AS qty FROM generate_series(1, 10000) AS n;
+        "CREATE TABLE fills AS SELECT n % 10000 AS account, (n % 10000 < 100)::integer AS qty FROM generate_series(1, 100000) AS n;
         CREATE INDEX ON fills (account); CREATE TABLE accounts AS SELECT DISTINCT account AS id FROM fills; ANALYZE fills, accounts;
         CREATE VIEW grouped AS SELECT account AS id, sum(1 / qty) AS net FROM fills GROUP BY account;
         CREATE VIEW joined AS SELECT id, net FROM accounts LEFT JOIN grouped USING (id);
         CREATE VIEW ranked AS SELECT DISTINCT account AS id, sum(1 / qty) OVER (PARTITION BY account) AS net FROM fills",
     );
     let views = ["grouped", "joined", "ranked"];
-    let cluster = start(database, &views.map(|view| format!("{view}:<id> -> {view}(id, net)")));
-    for view in views {
-        let keys: Vec<String> = (0..100).map(|id| format!("{view}:{id}")).collect();
+    let cluster = start(&database.address(), &views.map(|view| format!("{view}:<id> -> {view}(id, net)")));
+    // For many keys, it is cheaper to compute the joined view whole.
+    for (view, count) in views.into_iter().zip([100, 4, 100]) {
+        let keys: Vec<String> = (0..count).map(|id| format!("{view}:{id}")).collect();
         let replies = cluster.connect(1).pipeline(keys.iter().map(|key| vec!["GET", key]));
-        assert_eq!(replies, vec![Reply::bulk("50"); 100], "{view}");
+        assert_eq!(replies, vec![Reply::bulk("10"); count], "{view}");
+    }
+}
+
+/// `once` fails if a transaction scans a table twice.
+fn misses_share_what_each_would_read_whole(database: &Database) {
+    database.ask(
+        "CREATE FUNCTION once() RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
+            IF current_setting('test.scanned', true) = 'yes' THEN RAISE 'scanned twice'; END IF;
+            RETURN set_config('test.scanned', 'yes', true) = 'yes'; END $$;
+        CREATE TABLE fills AS SELECT n AS id, n % 20 AS day, n AS v FROM generate_series(1, 1000) AS n;
+        CREATE VIEW board AS SELECT id, rank() OVER (ORDER BY sum(v)) AS v FROM fills WHERE (SELECT once()) GROUP BY id;
+        CREATE TABLE daily (LIKE fills) PARTITION BY LIST (day); CREATE INDEX ON daily (id);
+        DO $$ BEGIN FOR day IN 0..19 LOOP
+            EXECUTE format('CREATE TABLE day%s PARTITION OF daily FOR VALUES IN (%1$s)', day); END LOOP; END $$;
+        INSERT INTO daily TABLE fills; ANALYZE fills, daily;
+        CREATE VIEW days AS SELECT id, v FROM daily WHERE (SELECT once());
+        ALTER TABLE daily ENABLE ROW LEVEL SECURITY; CREATE POLICY counted ON daily USING ((SELECT once()));
+        CREATE ROLE reader LOGIN; CREATE SCHEMA quorate AUTHORIZATION reader;
+        GRANT USAGE ON SCHEMA public TO reader; GRANT SELECT ON board, daily, days TO reader",
+    );
+    let tables = ["board", "daily", "days"];
+    let address = database.address().replace("prices@", "reader@");
+    let cluster = start(&address, &tables.map(|table| format!("{table}:<id> -> {table}(id, v)")));
+    for table in tables {
+        let keys: Vec<String> = (1..=100).map(|id| format!("{table}:{id}")).collect();
+        let replies = cluster.connect(1).pipeline(keys.iter().map(|key| vec!["GET", key]));
+        assert_eq!(replies, Vec::from_iter((1..=100).map(|id| Reply::bulk(id.to_string()))), "{table}");
     }
 }

@@ -4,8 +4,9 @@
 //! PostgreSQL prints it: two keys would be two copies that disagree. Keys and values are parameters.
 //!
 //! A plain table is joined with the keys. A view or a partitioned table also needs its ids as constants, which PostgreSQL
-//! parses and quotes in an earlier query. Only a constant spares it from planning and locking every partition, and only an
-//! equality with one reaches all tables of a view that groups and joins.
+//! parses and quotes in an earlier query. Only constants spare it from planning and locking every partition, and from computing
+//! every group. A list of them does not pass through a join in a view, as an equality does, so a view gets one lookup for each
+//! key if that is estimated to be cheaper.
 
 use quorate_engine::machine::stored::{Stored, StoredValue};
 use quorate_engine::sink::Unstored;
@@ -30,7 +31,8 @@ pub(super) const FUNCTIONS: &str = "
 
 /// Takes a table and the columns of an insert. What a view accepts is not in the catalogue.
 const KIND: &str = concat!(
-    "SELECT relkind IN ('r', 'm') AND NOT relhassubclass, relkind <> 'v' AND NOT EXISTS (SELECT FROM pg_attribute
+    "SELECT relkind IN ('r', 'm') AND NOT relhassubclass, relkind = 'v',
+        relkind <> 'v' AND NOT EXISTS (SELECT FROM pg_attribute
         WHERE attrelid = c.oid AND attname = ANY($2)
             AND (attgenerated <> '' OR NOT has_column_privilege(attrelid, attnum, 'INSERT')))
     FROM pg_class c WHERE c.oid = ",
@@ -40,6 +42,11 @@ const RESPELLED: &str = "'the key does not spell its id as PostgreSQL prints it,
 /// The rows that [`update`] has not found.
 const MISSING: &str = r#"FROM "new rows" AS made WHERE "the key" NOT IN (SELECT "the key" FROM "old rows")"#;
 const UPDATE_SKIPPED: &str = "'row security or a trigger has skipped the update; allow it, or change the row by SQL'";
+/// Stands for the time to plan, which estimates leave out. It is in their unit, and for each line of a plan.
+const PLANNING_COST: f64 = 10.0;
+
+/// The number of a key, from 1, and a constant for each column of its id.
+type Id = (i64, Vec<String>);
 
 /// A mapped table.
 #[derive(Debug)]
@@ -49,6 +56,7 @@ pub(super) struct CachedTable {
     columns: Vec<Column>,
     /// Whether it stores all its rows itself.
     is_plain: bool,
+    is_view: bool,
     /// Whether an insert is known to be allowed. If not, one without rows might fail too.
     may_insert: bool,
     /// The end of a query that takes keys, and matches their rows as `held`.
@@ -62,37 +70,48 @@ impl CachedTable {
         let kind =
             client.query_typed_opt(KIND, &[(&tables::table(&map), Type::TEXT), (&names, Type::TEXT_ARRAY)]).await?;
         // The query for a plain table has the clearer error if it is missing.
-        let (is_plain, may_insert) = kind.map_or((true, false), |row| (row.get(0), row.get(1)));
+        let (is_plain, is_view, may_insert) =
+            kind.map_or((true, false, false), |row| (row.get(0), row.get(1), row.get(2)));
         let is_its_row = format!("{} AND came.key = {}", is_same_row(&map), printed(&map, "held"));
         let of_keys = format!("{} WHERE {is_its_row}", typed_keys(&map));
-        Ok(Self { map, described_at: clock::now(), columns, is_plain, may_insert, of_keys })
+        Ok(Self { map, described_at: clock::now(), columns, is_plain, is_view, may_insert, of_keys })
     }
 
     /// Returns the query that takes these keys, and returns each with its string as `bytea` or its hash as JSON text.
     pub(super) async fn select(&self, client: &Client, keys: &[&str]) -> Result<String, Error> {
         let (table, value) = (tables::table(&self.map), value(&self.columns));
-        if self.is_plain {
-            return Ok(format!("SELECT came.key, {value} FROM {table} AS held, {}", self.of_keys));
+        let ids = self.constants(client, keys).await?;
+        if !self.is_plain && ids.is_empty() {
+            // In a join, `false` would spare no partition.
+            return Ok(format!("SELECT NULL::text, {value} FROM {table} AS held WHERE false"));
+        }
+        let join =
+            format!("SELECT came.key, {value} FROM {table} AS held, {}{}", self.of_keys, self.and_is_among(&ids));
+        if !self.is_view || ids.len() < 2 {
+            return Ok(join);
         }
         let printed = printed(&self.map, "held");
-        let mut selects = Vec::new();
-        for (number, id) in self.constants(client, keys).await? {
-            let is_it = self.map.key_columns().zip(id).map(|(name, part)| format!("held.{} = {part}", quoted(name)));
-            let (key, is_it) = (format!("($1)[{number}]"), is_it.collect::<Vec<_>>().join(" AND "));
-            // The key is compared outside, where it cannot mislead the planner.
-            selects.push(format!(
-                "SELECT * FROM (SELECT {printed}, {value} FROM {table} AS held WHERE {is_it} OFFSET 0)
-                    AS one(key, string, fields) WHERE key = {key}"
-            ));
+        // The key is compared outside, where it cannot mislead the planner.
+        let lookup = |id: &[Id]| {
+            format!(
+                "SELECT * FROM (SELECT {printed}, {value} FROM {table} AS held WHERE true{} OFFSET 0)
+                    AS one(key, string, fields) WHERE key = ($1)[{}]",
+                self.and_is_among(id),
+                id[0].0
+            )
+        };
+        let lookups_cost = estimate(client, &lookup(&ids[..1]), keys).await? * ids.len() as f64;
+        if lookups_cost < estimate(client, &join, keys).await? {
+            return Ok(Vec::from_iter(ids.chunks(1).map(lookup)).join(" UNION ALL "));
         }
-        if selects.is_empty() {
-            selects.push(format!("SELECT {printed}, {value} FROM {table} AS held WHERE false"));
-        }
-        Ok(selects.join(" UNION ALL "))
+        Ok(join)
     }
 
-    /// Returns the keys whose ids fit their columns: the number of each, from 1, and a constant for each column.
-    async fn constants(&self, client: &Client, keys: &[&str]) -> Result<Vec<(i64, Vec<String>)>, Error> {
+    /// Returns the ids that fit their columns. A plain table needs none.
+    async fn constants(&self, client: &Client, keys: &[&str]) -> Result<Vec<Id>, Error> {
+        if self.is_plain {
+            return Ok(Vec::new());
+        }
         let (map, table) = (&self.map, tables::table(&self.map));
         let parts = map.key_columns().map(|name| format!("quote_literal(made.{}::text)", quoted(name)));
         let query = format!(
@@ -113,27 +132,25 @@ impl CachedTable {
         Ok(ids)
     }
 
-    /// Returns the end of a condition that keeps a write to the partitions of these keys.
-    async fn and_is_among(&self, client: &Client, keys: &[&str]) -> Result<String, Error> {
+    /// Returns the end of a condition that keeps a statement to the partitions and groups of these ids.
+    fn and_is_among(&self, ids: &[Id]) -> String {
         if self.is_plain {
-            return Ok(String::new());
+            return String::new();
         }
-        let ids = self.constants(client, keys).await?;
         let lists = self.map.key_columns().enumerate().map(|(at, name)| {
             let parts: Vec<&str> = ids.iter().map(|(_, id)| id[at].as_str()).collect();
             format!(" AND held.{} IN ({})", quoted(name), parts.join(", "))
         });
-        Ok(if ids.is_empty() { String::from(" AND false") } else { lists.collect() })
+        if ids.is_empty() { String::from(" AND false") } else { lists.collect() }
     }
 
-    /// Returns the positions of the columns to write. Refuses a write to a generated column; a copy merely has its old value.
+    /// Returns the positions of the columns to write. Refuses a write to a generated column, unless the whole value is written:
+    /// a loaded key that is renamed or written again has that field too.
     pub(super) fn positions(&self, unstored: &Unstored, stored: Option<&Stored>) -> Result<Vec<usize>, &'static str> {
         let positions = (0..self.columns.len()).filter(|at| unstored.has(self.columns[*at].name.as_bytes()));
-        // No stored field has this name.
-        let is_whole = unstored.has(b"\0");
         let is_set = |column: &Column| match stored.map(|stored| &stored.value) {
             Some(StoredValue::Hash(fields)) => {
-                !is_whole && fields.iter().any(|(field, _)| field == column.name.as_bytes())
+                !is_whole(unstored) && fields.iter().any(|(field, _)| field == column.name.as_bytes())
             }
             value => value.is_some(),
         };
@@ -152,19 +169,24 @@ impl CachedTable {
         values: &[(&(dyn ToSql + Sync), Type)],
     ) -> Result<(), Error> {
         let (map, columns) = (&self.map, self.columns.as_slice());
-        let is_its_row = is_same_row(map) + &self.and_is_among(client, keys).await?;
-        let mut with = update(map, columns, written, &is_its_row);
+        let is_its_row = is_same_row(map) + &self.and_is_among(&self.constants(client, keys).await?);
+        let (mut with, mut values) = (update(map, columns, written, &is_its_row, "true"), values.to_vec());
+        let missing: Vec<String>;
         if !self.may_insert {
-            if client.execute_typed(&format!("{with} SELECT {MISSING}"), values).await? == 0 {
+            let rows = client.query_typed(&format!(r#"{with} SELECT "the key" {MISSING}"#), &values).await?;
+            missing = rows.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?;
+            if missing.is_empty() {
                 return Ok(());
             }
-            with = update(map, columns, &[], &is_its_row);
+            // Another program may have inserted these rows since.
+            with = update(map, columns, written, &is_its_row, "came.key = ANY($5)");
+            values.push((&missing, Type::TEXT_ARRAY));
         }
         let (table, names) = (tables::table(map), listed(inserted(map, columns)));
         let cell = |name: &String| or_default(cell(columns, name), columns.iter().find(|column| column.name == *name));
         let cells = inserted(map, columns).map(cell).collect::<Vec<_>>().join(", ");
         let insert = format!("{with} INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE SELECT {cells} {MISSING}");
-        client.execute_typed(&insert, values).await.map(drop)
+        client.execute_typed(&insert, &values).await.map(drop)
     }
 
     /// Deletes the rows of keys that have lost the columns at these positions, and have none left. A row in which another program
@@ -177,7 +199,7 @@ impl CachedTable {
         };
         let (removed, has_others) = (names(true), has_value(&names(false)));
         let has_removed = if self.columns.is_empty() { String::from("true") } else { has_value(&removed) };
-        let rows = format!("{of_keys}{} AND {has_removed}", self.and_is_among(client, keys).await?);
+        let rows = format!("{of_keys}{} AND {has_removed}", self.and_is_among(&self.constants(client, keys).await?));
         let values: [(&(dyn ToSql + Sync), Type); 1] = [(&keys, Type::TEXT_ARRAY)];
         let delete = format!("DELETE FROM {table} AS held USING {rows} AND NOT {has_others}");
         let mut count = client.execute_typed(&delete, &values).await?;
@@ -207,6 +229,20 @@ impl CachedTable {
             (StoredValue::Hash(_), _) => Err("the hash has a field that is not a mapped column, or is part of the key"),
         }
     }
+}
+
+/// Whether the whole value is unstored. Only then is a field that PostgreSQL cannot store among its parts.
+fn is_whole(unstored: &Unstored) -> bool {
+    unstored.has(b"\0")
+}
+
+/// Returns the estimated cost of planning and running a query that takes keys.
+async fn estimate(client: &Client, query: &str, keys: &[&str]) -> Result<f64, Error> {
+    let plan = client.query_typed(&format!("EXPLAIN {query}"), &[(&keys, Type::TEXT_ARRAY)]).await?;
+    // The first line ends like `(cost=0.28..8.29 rows=1 width=4)`.
+    let total = |line: &str| line.rsplit_once("..")?.1.split(' ').next()?.parse::<f64>().ok();
+    let total = plan.first().and_then(|row| total(row.try_get(0).ok()?));
+    Ok(total.unwrap_or(f64::INFINITY) + PLANNING_COST * plan.len() as f64)
 }
 
 /// Returns the `FROM` items that take keys as `came`, and parse their ids as `made`.
@@ -267,8 +303,9 @@ fn cell(columns: &[Column], name: &str) -> String {
 /// Returns the `WITH` clause that updates the rows before an insert: an upsert would fail on an unmapped column that is
 /// `NOT NULL`, even if the row exists. Names with a space cannot be those of a mapped table or column.
 ///
-/// A trigger may skip an update that changes nothing, so a row that was not updated may still exist.
-fn update(map: &TableMap, columns: &[Column], written: &[usize], is_same_row: &str) -> String {
+/// A trigger may skip an update that changes nothing, so a row that was not updated may still exist. `filter` selects among
+/// the keys `came`.
+fn update(map: &TableMap, columns: &[Column], written: &[usize], is_same_row: &str, filter: &str) -> String {
     let table = tables::table(map);
     let row = format!("jsonb_populate_record({}, {})", empty_row(map), object(map, "came", sources(columns)));
     let is_storable = match columns {
@@ -307,7 +344,7 @@ fn update(map: &TableMap, columns: &[Column], written: &[usize], is_same_row: &s
         r#"WITH "new rows" AS (
             SELECT came.key AS "the key", made.*{jsons}
             FROM unnest($1, $2, $3, $4::jsonb[]) AS came(key, value, bytes, fields), {row} AS made
-            WHERE quorate.require(came.key = {}, {RESPELLED}) AND quorate.require({is_storable},
+            WHERE {filter} AND quorate.require(came.key = {}, {RESPELLED}) AND quorate.require({is_storable},
                 'the value is not UTF-8 or contains NUL; map it to a bytea column')
         ), {existing}"#,
         printed(map, "made"),

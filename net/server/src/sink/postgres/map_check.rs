@@ -4,11 +4,13 @@
 //! reason. The catalogue supplies what shows only when a statement runs. A finding holds up no other map.
 //!
 //! # Bounds
-//! Writes wait during a poll, so it begins no further map after [`POLL_WITHIN`]. It waits for no lock.
+//! Writes wait during a poll, so it begins no further map after [`POLL_WITHIN`]. It waits for no lock. A check
+//! that the database fails or cancels leaves the previous verdict.
 
 use std::time::Duration;
 
 use quorate_engine::time::Instant;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
@@ -21,6 +23,8 @@ use crate::io::clock;
 /// The pause between two checks of a map that is not refused. Every poll checks the others.
 const CHECK_EVERY: Duration = Duration::from_secs(60);
 const POLL_WITHIN: Duration = Duration::from_millis(250);
+/// The estimates for the recursion of [`CATALOGUE`] are so high that PostgreSQL would compile the query.
+const BEGIN: &str = "BEGIN; SET LOCAL jit = off; SET LOCAL lock_timeout = 2; SET LOCAL statement_timeout = '5s'";
 const LOCKED: &str = "(55P03)";
 const UNLOGGED: &str = "is UNLOGGED, so a crash or failover of PostgreSQL empties it unnoticed; use SET LOGGED";
 const OWN_UNLOGGED: &str = "SELECT min(oid::regclass::text) FROM pg_class WHERE relpersistence = 'u' AND relkind = 'r'
@@ -47,6 +51,10 @@ const CATALOGUE: &str = concat!(
             WHERE attrelid = t.oid AND attnum > 0 AND attnotnull AND NOT atthasdef AND attidentity = ''
             AND typdefault IS NULL AND attname <> ALL($2) AND t.relkind <> 'f'
             AND NOT EXISTS (SELECT FROM parts JOIN pg_trigger ON tgrelid = parts.oid WHERE tgtype & 7 = 7)) AS required,
+        (SELECT min(attname::text) FILTER (WHERE NOT
+                has_sequence_privilege(pg_get_serial_sequence(t.oid::regclass::text, attname), 'USAGE, UPDATE'))
+            FROM pg_attribute WHERE attrelid = t.oid AND attname <> ALL($3)
+            AND (atthasdef OR attidentity = 'd' AND attname = ANY($2))) AS lacks_sequence,
         EXISTS (SELECT FROM pg_constraint, LATERAL (SELECT array_agg(attname::text) FROM pg_attribute
                 WHERE attrelid = conrelid AND attnum = ANY(conkey)) AS k(names)
             WHERE conrelid = t.oid AND contype IN ('p', 'u') AND condeferrable AND names @> $3 AND names <@ $3) AS is_deferrable,
@@ -110,7 +118,19 @@ impl MapCheck {
                 continue;
             };
             let (columns, is_cached) = (tables::columns(client, map).await?, read_through.covers(map));
-            let found = Prober { client, map: tables::resolve(client, map).await?, columns, is_cached }.judge().await?;
+            let prober = Prober { client, map: tables::resolve(client, map).await?, columns, is_cached };
+            let found = match prober.judge().await {
+                Ok(found) => found,
+                Err(error) => {
+                    if error.as_db_error().is_none() || client.batch_execute("ROLLBACK").await.is_err() {
+                        return Err(error);
+                    }
+                    if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) {
+                        *due_at = began.saturating_add(POLL_WITHIN);
+                    }
+                    continue;
+                }
+            };
             let is_locked = found.refusal.iter().chain(&found.warnings).any(|why| why.ends_with(LOCKED));
             if is_locked || found.refusal.is_some() {
                 *due_at = began.saturating_add(POLL_WITHIN);
@@ -139,8 +159,7 @@ impl Prober<'_> {
         let keys: Vec<&String> = map.key_columns().collect();
         let values: [(&(dyn ToSql + Sync), Type); 3] =
             [(&table, Type::TEXT), (&map.columns, Type::TEXT_ARRAY), (&keys, Type::TEXT_ARRAY)];
-        // The estimates for the recursion are so high that PostgreSQL would compile the query.
-        self.client.batch_execute("BEGIN; SET LOCAL jit = off").await?;
+        self.client.batch_execute(BEGIN).await?;
         let facts = self.client.query_typed_opt(CATALOGUE, &values).await?;
         self.client.batch_execute("COMMIT").await?;
         let Some(facts) = facts else { return refuse(String::from("its table is gone")) };
@@ -162,6 +181,9 @@ impl Prober<'_> {
         } else {
             let why = self.plan(&format!("DELETE FROM {table} WHERE false")).await?;
             verdict.warnings.extend(why.map(|why| format!("rows cannot be deleted: {why}")));
+        }
+        if let Some(column) = name("lacks_sequence")? {
+            verdict.warnings.push(format!("rows cannot be inserted without {column}; grant USAGE on its sequence"));
         }
         verdict.warnings.extend(name("unlogged")?.map(|table| format!("{table} {UNLOGGED}")));
         Ok(verdict)
