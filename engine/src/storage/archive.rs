@@ -231,7 +231,7 @@ fn scan(disk: &mut impl Disk, file: u64, visit: &mut Visit<'_, ControlFlow<()>>)
     let cause = match result {
         Err(_) if has_stopped => return Ok(at),
         // Inserted bytes move all later batches, which would then pass for the remains of a crash.
-        Ok((end, _, Tail::Torn)) if disk.len(end.file).is_ok_and(|len| len % BLOCK_BYTES as u64 != 0) => {
+        Ok((.., Tail::Torn)) if disk.len(at.file).is_ok_and(|len| len % BLOCK_BYTES as u64 != 0) => {
             WalError::Damaged("its length is wrong")
         }
         Ok((end, _, Tail::Clean | Tail::Torn)) => return Ok(end),
