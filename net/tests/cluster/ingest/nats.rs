@@ -185,9 +185,13 @@ fn a_stream_is_recognised_without_its_consumer() {
 fn a_stream_that_cannot_be_recognised_stops_the_feed_until_a_consumer_names_the_start() {
     let Some(nats) = Nats::start(Config::default()) else { return };
     let cluster = Cluster::start(&Shape::one());
+    let first = nats.create(Config::default());
     nats.publish(1..=2);
     nats.counting(&cluster, "s").has_counted(&cluster, 2, &[]);
-    nats.create(Config { max_messages: 3, ..Config::default() });
+    // A restart takes time, and the oldest release names its records by the second.
+    until("it is created in a later second", || {
+        (nats.create(Config { max_messages: 3, ..Config::default() }) != first).then_some(())
+    });
     nats.publish(0..=5);
     nats.counting(&cluster, "s").exits(1, &["cannot tell whether this is the NATS stream", "consumer `s`"]);
     // This is what an earlier release leaves if it dies with a server that then reports another creation time.

@@ -12,7 +12,9 @@ fn a_miss_reads_only_its_own_rows() {
 }
 
 fn start(address: &str, maps: &[String]) -> Cluster {
-    let shape = with_sink(Shape::one().partitions(1), address).set("sink", "read_through", "['*']");
+    let shape = with_sink(Shape::one().partitions(1), address).set("sink", "read_through", "['*', 'daily:*']");
+    // That table has no unique index.
+    let shape = shape.set("sink", "read_only", "['daily:*']");
     let cluster = Cluster::start(&shape.set("sink", "tables", format!("{maps:?}")));
     assert_eq!(ask(&mut cluster.connect(1), "SET ready 1 ACK SINK"), Reply::ok());
     cluster
