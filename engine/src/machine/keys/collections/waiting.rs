@@ -7,6 +7,7 @@
 //! conditions are therefore [next reads](next_reads), which the leader answers with the entries as soon as they are added.
 
 use core::time::Duration;
+use std::collections::BTreeSet;
 
 use super::args::{Args, End, SYNTAX};
 use super::moves::Pop;
@@ -155,9 +156,9 @@ pub(crate) fn conditions(command: &Command<'_>) -> Vec<Encoded> {
 /// Returns the conditions of an `XREAD` that answer with the entries of their streams. They need feature version 6.
 pub(crate) fn next_reads(command: &Command<'_>) -> Option<Vec<Encoded>> {
     blocking_of(command).filter(|blocking| *blocking == Blocking::Read)?;
+    let (read, mut keys) = (StreamRead::parse(command, "xread").ok()?, BTreeSet::new());
     // A stream that is named twice is listed twice, which only another attempt does.
-    let read = StreamRead::parse(command, "xread").ok();
-    let read = read.filter(|read| itertools::Itertools::all_unique(&mut read.streams().map(|(key, _)| key)))?;
+    read.streams().all(|(key, _)| keys.insert(key)).then_some(())?;
     let count = i64::try_from(read.count).unwrap_or(0).to_string();
     Some(read.streams().map(|(key, id)| build(NEXT, [key, NEXT_TOPIC, id, count.as_bytes()])).collect())
 }
