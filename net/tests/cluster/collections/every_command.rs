@@ -120,9 +120,12 @@ impl<'a> Case<'a> {
         self.succeeds("WATCH @text; MULTI; _; EXEC", "OK OK [_]")?;
         // The watch of a missing key may abort without a change.
         watchers.retain(|(key, _)| *key != "@new" || self.is_write());
+        // As in Valkey, the bookkeeping of a stream ends no watch.
+        let names = ["XACK", "XAUTOCLAIM", "XCLAIM", "XGROUP", "XREADGROUP", "XSETID"];
+        let is_watched = !names.iter().any(|name| self.line.starts_with(name));
         watchers.iter_mut().try_for_each(|(key, watcher)| {
             let is_aborted = run(watcher, &self.tagged("MULTI; EXISTS @text; EXEC")) == "OK nil";
-            same((*key, is_aborted), (*key, self.changed().contains(key)))
+            same((*key, is_aborted), (*key, is_watched && self.changed().contains(key)))
         })
     }
 
