@@ -37,7 +37,8 @@ inline_crates() (
                 sed -i "s/^\[dependencies\]/&\n$name.workspace = true/" Cargo.toml
         done
     done
-    find src -name '*.rs' -exec sed -i -E 's/\bquorate_(client|resp|server)\b/crate::\1/g' {} +
+    # `quorate` has the client's feature on, but none of its own by that name.
+    find src -name '*.rs' -exec sed -i -E 's/\bquorate_(client|resp|server)\b/crate::\1/g; s/feature = "tokio"/all()/' {} +
 )
 
 # Writes the public API of the copy called $1 into its folder `api`.
