@@ -7,7 +7,6 @@ pub(crate) mod calls;
 pub(crate) mod census;
 mod client_slots;
 pub(crate) mod cluster_time;
-pub(crate) mod cold_channel;
 pub(crate) mod conflict;
 mod declines;
 pub(crate) mod discovery;

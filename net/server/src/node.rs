@@ -28,12 +28,12 @@ use thiserror::Error;
 
 use crate::admin;
 use crate::config::{DatabaseAddress, Door, Settings};
+use crate::context::Shared;
 use crate::context::bell::Wakeup;
 use crate::context::conflict::marker_path;
 use crate::context::huge_pages;
 use crate::context::sink_queue::{Job, SinkQueue};
 use crate::context::stop::StopCommand;
-use crate::context::{Shared, cold_channel};
 use crate::control::store::{Store, StoreError, Use};
 use crate::control::{self, Control, FOUNDING_DELAY, LocalCore, Record, RecordFile, Registration, store_of};
 use crate::cpu::Link;
@@ -343,16 +343,16 @@ impl Node {
     fn start_control(&mut self, birth: Birth, saved: Option<Found>, binder: Binder) -> Result<(), StartError> {
         let (facts, shared) = (Arc::clone(&self.facts), Arc::clone(&self.shared));
         let nonce = random_id().map_err(StartError::Random)?;
-        let (started, has_started) = cold_channel::channel();
+        let (started, has_started) = mpsc::channel();
         let thread = scheduler::spawn("control", move || {
             let _guard = shared.panic_guard();
             match open_control(facts, Arc::clone(&shared), (birth, saved), nonce, &binder) {
                 Ok((control, transport)) => {
-                    started.send(Ok(()));
+                    let _ = started.send(Ok(()));
                     control.run(transport)
                 }
                 Err(error) => {
-                    started.send(Err(error));
+                    let _ = started.send(Err(error));
                     None
                 }
             }

@@ -10,12 +10,11 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::panic::catch_unwind;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::cold_channel;
 use crate::config::Endpoint;
 use crate::scheduler;
 
@@ -27,7 +26,7 @@ pub(crate) struct Resolver {
     own: SocketAddr,
     names: Arc<Mutex<HashMap<String, Name>>>,
     /// Holds each name at most once.
-    queue: OnceLock<cold_channel::Sender<String>>,
+    queue: OnceLock<mpsc::Sender<String>>,
 }
 
 #[derive(Debug, Default)]
@@ -53,15 +52,16 @@ impl Resolver {
         let name = names.entry(host.clone()).or_default();
         if !name.is_queued && name.resolved_at.is_none_or(|at| at.elapsed() >= REFRESH_AFTER) {
             name.is_queued = true;
-            self.queue.get_or_init(|| self.start()).send(host.clone());
+            // This fails only if the thread did not start, which has been logged.
+            let _ = self.queue.get_or_init(|| self.start()).send(host.clone());
         }
         Some(SocketAddr::new(name.ip?, port))
     }
 
-    fn start(&self) -> cold_channel::Sender<String> {
-        let ((queue, hosts), names, own) = (cold_channel::channel::<String>(), Arc::clone(&self.names), self.own);
+    fn start(&self) -> mpsc::Sender<String> {
+        let ((queue, hosts), names, own) = (mpsc::channel::<String>(), Arc::clone(&self.names), self.own);
         let run = move || {
-            while let Some(host) = hosts.recv() {
+            for host in hosts {
                 // A lookup shares nothing, so one that panics has only failed.
                 let found = catch_unwind(|| resolve(&host, 0, own));
                 let found = found.unwrap_or_else(|_| Err(io::Error::other("the lookup has panicked")));

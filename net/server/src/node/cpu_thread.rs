@@ -4,12 +4,12 @@ use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use crossbeam::channel::{Receiver, Sender, unbounded};
 use quorate_engine::ids::CpuId;
 use quorate_engine::wal::End;
 
 use super::StartError;
 use crate::context::Shared;
-use crate::context::cold_channel::{Receiver, Sender, channel};
 use crate::driver::Driver;
 use crate::script;
 use crate::wal::dir::{Found, LoadError};
@@ -33,42 +33,45 @@ impl CpuThread {
         (cpu, shared): (CpuId, Arc<Shared>),
         open: impl FnOnce() -> Result<Driver, StartError> + Send + 'static,
     ) -> Result<Self, StartError> {
-        let ((opened_tx, opened), (loaded_tx, loaded)) = (channel(), channel());
-        let ((stopped_tx, stopped), (saved_tx, saved)) = (channel(), channel());
-        let ((load, to_load), (save, to_save)) = (channel(), channel());
+        let ((opened_tx, opened), (loaded_tx, loaded)) = (unbounded(), unbounded());
+        let ((stopped_tx, stopped), (saved_tx, saved)) = (unbounded(), unbounded());
+        let ((load, to_load), (save, to_save)) = (unbounded(), unbounded());
         let builder = std::thread::Builder::new().name(format!("cpu-{cpu}")).stack_size(script::STACK_BYTES);
         let thread = builder.spawn(move || {
             let _guard = shared.panic_guard();
             shared.counters(cpu).thread.attach();
             let mut driver = match open() {
                 Ok(driver) => driver,
-                Err(error) => return opened_tx.send(error),
+                Err(error) => {
+                    let _ = opened_tx.send(error);
+                    return;
+                }
             };
             drop(opened_tx);
-            while let Some(found) = to_load.recv() {
-                loaded_tx.send(driver.cpu_mut().load_saved(&found));
+            for found in to_load {
+                let _ = loaded_tx.send(driver.cpu_mut().load_saved(&found));
             }
             let mut cpu = driver.run();
-            stopped_tx.send(());
-            while let Some(stamp) = to_save.recv() {
-                saved_tx.send(cpu.save(stamp));
+            let _ = stopped_tx.send(());
+            for stamp in to_save {
+                let _ = saved_tx.send(cpu.save(stamp));
             }
         });
         let thread =
             Self { thread: thread.map_err(StartError::Thread)?, load: Some(load), loaded, stopped, save, saved };
         match opened.recv() {
-            Some(error) => {
+            Ok(error) => {
                 thread.join();
                 Err(error)
             }
-            None => Ok(thread),
+            Err(_) => Ok(thread),
         }
     }
 
     /// Makes the thread load its log. It answers no client before [`CpuThread::begin_serving`].
     pub(super) fn begin_loading(&self, found: &Found) {
         if let Some(load) = &self.load {
-            load.send(found.clone());
+            let _ = load.send(found.clone());
         }
     }
 
@@ -83,16 +86,16 @@ impl CpuThread {
 
     /// Returns when it has closed its connections.
     pub(super) fn wait_until_stopped(&self) {
-        self.stopped.recv();
+        let _ = self.stopped.recv();
     }
 
     pub(super) fn begin_saving(&self, stamp: u64) {
-        self.save.send(stamp);
+        let _ = self.save.send(stamp);
     }
 
     /// `None` if it cannot ever save; otherwise see [`Cpu::save`](crate::cpu::Cpu::save).
     pub(super) fn wait_until_saved(&self) -> Option<io::Result<Option<End>>> {
-        self.saved.recv()
+        self.saved.recv().ok()
     }
 
     pub(super) fn join(self) {

@@ -12,13 +12,13 @@ use quorate_engine::control::core::{BatchWriter, Entry};
 use redb::Durability;
 
 use super::Store;
-use crate::context::{Shared, cold_channel};
+use crate::context::Shared;
 use crate::io::transport::Waker;
 use crate::scheduler;
 
 #[derive(Debug)]
 pub(in crate::control) struct Writer {
-    batches: cold_channel::Sender<(Durability, Vec<StorageOp<Entry>>)>,
+    batches: mpsc::Sender<(Durability, Vec<StorageOp<Entry>>)>,
     /// One message per batch. If it has failed, the store says so by then.
     ended: mpsc::Receiver<()>,
     thread: JoinHandle<()>,
@@ -26,10 +26,10 @@ pub(in crate::control) struct Writer {
 
 impl Writer {
     pub(in crate::control) fn start(store: Store, shared: Arc<Shared>, control: Waker) -> io::Result<Self> {
-        let ((batches, inbox), (end, ended)) = (cold_channel::channel(), mpsc::channel());
+        let ((batches, inbox), (end, ended)) = (mpsc::channel(), mpsc::channel());
         let thread = scheduler::spawn("core-store", move || {
             let _guard = shared.panic_guard();
-            while let Some((durability, batch)) = inbox.recv() {
+            for (durability, batch) in inbox {
                 store.write(durability, batch);
                 let _ = end.send(());
                 control.wake();
@@ -41,7 +41,7 @@ impl Writer {
 
 impl BatchWriter for Writer {
     fn begin(&mut self, batch: Vec<StorageOp<Entry>>) {
-        self.batches.send((Durability::Immediate, batch));
+        let _ = self.batches.send((Durability::Immediate, batch));
     }
 
     fn try_finish(&mut self) -> bool {
@@ -57,7 +57,7 @@ impl BatchWriter for Writer {
         let Self { batches, thread, .. } = *self;
         if !rest.is_empty() {
             // Closing the file syncs it.
-            batches.send((Durability::None, rest));
+            let _ = batches.send((Durability::None, rest));
         }
         drop(batches);
         // A panic has failed the node already.
