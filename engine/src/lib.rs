@@ -101,7 +101,7 @@ pub mod serving {
     pub use crate::shard::{
         Arrival, BrokenChains, Chain, Changed, Code, Failed, Frequencies, Host, Intact, Invalidation, Joined, KeyRules,
         LARGE_REQUEST_BYTES_MAX, NO_DATABASE, Order, Position, Published, REQUEST_BYTES_MAX, Response, Shard, SinkMode,
-        Source, Tracker, incarnation_names, is_panic,
+        Source, Tracker, Unwritable, incarnation_names, is_panic,
     };
 }
 
@@ -115,8 +115,3 @@ pub use util::unaligned::Unaligned;
 #[doc(hidden)]
 pub use util::{cold, flat};
 pub use util::{sync, wheel};
-
-/// The example in `docs/embedding.md` is compiled and run with the others.
-#[cfg(all(doctest, feature = "embed"))]
-#[doc = include_str!("../../docs/embedding.md")]
-mod embedding_page {}

@@ -2,7 +2,10 @@
 //!
 //! A quorum of nodes holds every write before it is acknowledged, and reads are linearizable. Use this crate to connect to
 //! a cluster, or to run a node inside your own process. The protocol itself is in [`quorate_engine`].
-//! To build less, depend on `quorate-client` for the client alone, or on `quorate-server` for a node.
+//! To build less, depend on `quorate-client` for the client alone.
+//!
+//! **To embed a node, start at [`quorate_server`].** Its front page has a complete member that sets a price, calls a state
+//! machine and follows its fills. This crate re-exports the modules that the member uses.
 //!
 //! # Example
 //!
@@ -51,7 +54,17 @@ pub use quorate_resp as resp;
 #[doc(inline)]
 pub use quorate_server::{archive, config, control, node, report, transport};
 
-/// Compiles the client in `docs/rust-machines.md`.
+/// Compiles the examples in `docs/embedding.md`, and runs its in-process cluster.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/embedding.md")]
+mod embedding_page {}
+
+/// Compiles the example in `docs/architecture.md`.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/architecture.md")]
+mod architecture_page {}
+
+/// Compiles the examples in `docs/rust-machines.md`.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/rust-machines.md")]
 mod machines_page {}

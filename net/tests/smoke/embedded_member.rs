@@ -1,5 +1,8 @@
 //! A node that runs inside the test process, next to two daemons.
 
+#[expect(dead_code, reason = "it has the `main` of the reader's program")]
+mod front_page;
+
 use std::thread;
 use std::time::Duration;
 
