@@ -58,8 +58,15 @@ impl Fixture {
         self.brokers.bump_leader_epoch(TOPIC, 0);
     }
 
+    /// The client has a runtime of its own, so none of its tasks outlives the call.
     pub(super) fn with_client(&self, work: impl AsyncFnOnce(krafka::Kafka) -> krafka::Result<()>) {
-        self.runtime.block_on(async { work(self.brokers.kafka().connect().await?).await }).unwrap();
+        Runtime::new().unwrap().block_on(async { work(self.brokers.kafka().connect().await?).await }).unwrap();
+    }
+
+    /// Counts the brokers' listeners and connections. Their own `open_connections` stays too high for good once a crash has aborted
+    /// the task of a connection before it has begun.
+    pub(super) fn task_count(&self) -> usize {
+        self.runtime.metrics().num_alive_tasks()
     }
 
     fn produce(&self, partition: i32, key: &str, number: u64) {

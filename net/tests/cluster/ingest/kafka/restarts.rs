@@ -59,9 +59,7 @@ impl Fixture {
             }
             let survivor = (!itself).then_some(process);
             if itself {
-                until("the broker has handled the last requests", || {
-                    (self.brokers.open_connections() == 0).then_some(())
-                });
+                until("only the broker's listener is left", || (self.task_count() == 1).then_some(()));
             }
             self.brokers.restart(0);
             self.brokers.bump_leader_epoch(TOPIC, 0);
