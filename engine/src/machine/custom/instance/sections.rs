@@ -33,6 +33,8 @@ const _: () = assert!((MAPS.end - MAPS.start) as usize == MAPS_MAX, "each map ha
 /// An instance within both limits is sent as one record.
 const WHOLE_ITEMS_MAX: usize = 64;
 const WHOLE_BYTES_MAX: usize = 16 << 10;
+/// A byte of a page counts as this many. Items are small, and the receiver decodes, hashes and inserts each of them.
+const PAGE_WEIGHT: usize = 4;
 
 #[derive(Clone, Copy)]
 enum Form {
@@ -114,7 +116,7 @@ impl Instance {
         self.push_part((id, Form::Changes), out, |out| self.read_section(id, |section| section.encode_item(key, out)))
     }
 
-    /// Appends the part that has about `bytes` of a section. After an error, the part holds that.
+    /// Appends the part that has as much of a section as counts for about `bytes`. After an error, the part holds that.
     pub(in crate::machine::custom) fn encode_page(
         &self,
         (id, after): (u8, Option<&[u8]>),
@@ -126,9 +128,10 @@ impl Instance {
             return self.encode_head(id, out).map(|()| Page::default());
         }
         let (start, form) = (out.len(), if after.is_none() { Form::Start } else { Form::Changes });
+        let bytes = bytes.div_ceil(PAGE_WEIGHT);
         let last =
             self.push_part((id, form), out, |out| self.read_section(id, |it| it.encode_after(after, bytes, out)))?;
-        Ok(Page { last, bytes: out.len() - start })
+        Ok(Page { last, bytes: (out.len() - start) * PAGE_WEIGHT })
     }
 
     /// Whether a part is a head.
