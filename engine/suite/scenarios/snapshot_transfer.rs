@@ -305,12 +305,17 @@ fn chunks_are_sent_and_installed_one_for_each_slice_while_writes_go_on() {
     cluster.check();
 }
 
-#[test]
-fn a_follower_catches_up_from_the_log_one_append_for_each_slice() {
+fn with_follower_120_appends_behind() -> Cluster {
     let mut cluster = start(3, 3, 2, Config { append_bytes_max: 1 << 10, ..short_log(1024) });
     cluster.isolate(C);
     (0..120_u8).for_each(|number| cluster.write(&[b'k', number], &[b'v'; 900]));
     cluster.heal();
+    cluster
+}
+
+#[test]
+fn a_follower_catches_up_from_the_log_one_append_for_each_slice() {
+    let mut cluster = with_follower_120_appends_behind();
     for _ in 0..200 {
         let before = cluster.engine(C).key_count();
         begin_short_turn(&mut cluster, A);
@@ -325,10 +330,7 @@ fn a_follower_catches_up_from_the_log_one_append_for_each_slice() {
 
 #[test]
 fn a_clock_that_does_not_show_the_sends_still_spreads_a_catch_up_over_turns() {
-    let mut cluster = start(3, 3, 2, Config { append_bytes_max: 1 << 10, ..short_log(1024) });
-    cluster.isolate(C);
-    (0..120_u8).for_each(|number| cluster.write(&[b'k', number], &[b'v'; 900]));
-    cluster.heal();
+    let mut cluster = with_follower_120_appends_behind();
     let clock = quorate_engine::scheduler::Clock { now: || Instant(0), has_input: || false };
     for _ in 0..200 {
         let before = cluster.engine(C).key_count();

@@ -40,7 +40,7 @@ const SCOPE_BYTES: usize = 1 + size_of::<u64>();
 pub struct Contents(u64);
 
 impl Contents {
-    /// Returns those of a claim, which are its number.
+    /// Returns the contents of a request that its number identifies, such as one attempt of a blocking command.
     pub(crate) fn numbered(number: u64) -> Self {
         Self(number)
     }

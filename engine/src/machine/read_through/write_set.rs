@@ -113,6 +113,12 @@ impl Unstored {
         self.fields.as_ref().is_some_and(BTreeSet::is_empty)
     }
 
+    /// Whether the value was replaced as a whole, and not only some of its fields.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        self.fields.is_none()
+    }
+
     /// Whether the column of this name is to be written.
     #[must_use]
     pub fn has(&self, field: &[u8]) -> bool {

@@ -150,7 +150,7 @@ impl CachedTable {
         let positions = (0..self.columns.len()).filter(|at| unstored.has(self.columns[*at].name.as_bytes()));
         let is_set = |column: &Column| match stored.map(|stored| &stored.value) {
             Some(StoredValue::Hash(fields)) => {
-                !is_whole(unstored) && fields.iter().any(|(field, _)| field == column.name.as_bytes())
+                !unstored.is_whole() && fields.iter().any(|(field, _)| field == column.name.as_bytes())
             }
             value => value.is_some(),
         };
@@ -229,11 +229,6 @@ impl CachedTable {
             (StoredValue::Hash(_), _) => Err("the hash has a field that is not a mapped column, or is part of the key"),
         }
     }
-}
-
-/// Whether the whole value is unstored. Only then is a field that PostgreSQL cannot store among its parts.
-fn is_whole(unstored: &Unstored) -> bool {
-    unstored.has(b"\0")
 }
 
 /// Returns the estimated cost of planning and running a query that takes keys.
