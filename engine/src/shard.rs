@@ -37,6 +37,7 @@ mod response;
 pub mod router;
 pub mod sink;
 mod tracking;
+mod unwritable;
 pub mod versions;
 #[doc(hidden)]
 pub mod wal;
@@ -76,6 +77,7 @@ pub use ordering::{Arrival, Joined, Order};
 pub(crate) use relay::relay_version;
 pub use response::{Code, Failed, Position, Response};
 pub use tracking::{Invalidation, Tracker};
+pub use unwritable::Unwritable;
 
 /// The groups of one CPU and their requests in flight. `O` is the host's name for a requester.
 #[derive(Debug)]
@@ -534,6 +536,12 @@ impl<O: Copy> Shard<O> {
     #[must_use]
     pub fn has_held(&self, group: GroupId) -> bool {
         self.pending.held.has(group)
+    }
+
+    /// Replaces the keys whose writes are refused because the database cannot store them.
+    pub fn set_unwritable(&mut self, keys: Unwritable) {
+        self.rules.unwritable = keys;
+        self.engine.guard_evaluations(self.rules.guard());
     }
 
     #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use super::router::{Effect, Task};
 use super::sink::Wanted;
-use super::{Code, Failed};
+use super::{Code, Failed, Unwritable};
 use crate::base::planted;
 use crate::group::{Guard, Level};
 use crate::machine::classified::Classified;
@@ -25,6 +25,8 @@ const NOT_STORED: &str = "ERR the database stores only strings and hashes, so co
     take no ACK SINK, and a key in group or sync mode holds no collection; use a key outside sink.group and sink.sync";
 const EVALUATED_SYNC: &str = "ERR a script or a command on several keys cannot write a key in sync mode (sink.mode, \
     sink.sync), so nothing was done; write it with a command of its own";
+const EVALUATED_UNWRITABLE: &str = "ERR nothing was done, because the database cannot store a key that this script or \
+    command writes; SINK STATUS at the key's leader has the reason";
 
 /// The keys that are configured to be treated specially; by default, none.
 #[derive(Debug, Default)]
@@ -35,6 +37,8 @@ pub struct KeyRules {
     pub cached: Option<Wanted>,
     /// The keys that the database gets, the strictest mode first. Empty without a database.
     pub sink: Vec<(SinkMode, Wanted)>,
+    /// Those of them that it cannot store.
+    pub unwritable: Unwritable,
 }
 
 /// When a write to a database-backed key is acknowledged. Stricter modes compare greater.
@@ -71,7 +75,14 @@ impl KeyRules {
     /// Returns the level at which the leader executes a task, and what the reply then waits for.
     #[inline]
     pub(super) fn level_at_leader(&self, task: &Task<'_>) -> Result<(Level, Option<Until>), Failed> {
-        if task.level != Level::Sink && self.strictest() <= Some(SinkMode::Behind) {
+        // A write that is sent again may have taken effect at an earlier leader.
+        if let Some(text) = self.unwritable_refusal(&task.command)
+            && task.level != Level::Restored
+            && task.resent_in.is_none()
+            && !task.serial.is_inquiry()
+        {
+            return Err(Failed::refused(Code::NotBuilt, text));
+        } else if task.level != Level::Sink && self.strictest() <= Some(SinkMode::Behind) {
             return Ok((task.level, None));
         } else if !self.has_sink() {
             // A later leader may have one.
@@ -90,7 +101,7 @@ impl KeyRules {
     /// Whether every task at [`Level::Commit`] runs at that level, and its reply waits for nothing else.
     #[inline]
     pub(super) fn keeps_levels(&self) -> bool {
-        self.read_anywhere.is_none() && self.strictest() <= Some(SinkMode::Behind)
+        self.read_anywhere.is_none() && self.strictest() <= Some(SinkMode::Behind) && self.unwritable.is_empty()
     }
 
     /// Whether a replica may answer a read without asking the leader.
@@ -149,11 +160,16 @@ impl KeyRules {
 
     /// Returns the check of each write within an evaluated request.
     pub(super) fn guard(&self) -> Box<Guard> {
-        let rules = Self { sink: self.sink.clone(), ..Self::default() };
+        let rules = Self { sink: self.sink.clone(), unwritable: self.unwritable.clone(), ..Self::default() };
         Box::new(move |write| match rules.mode_of(write) {
             Ok(Some(SinkMode::Sync)) | Err(_) => Some(EVALUATED_SYNC),
+            _ if rules.unwritable_refusal(write).is_some() => Some(EVALUATED_UNWRITABLE),
             _ => rules.check_stored(write, Level::Commit).err(),
         })
+    }
+
+    fn unwritable_refusal(&self, command: &Command<'_>) -> Option<&str> {
+        self.unwritable.refusal(command, |key| self.sink.iter().any(|(_, keys)| keys.has(key)))
     }
 
     /// Refuses a write to a collection whose reply would promise that the database has it.
@@ -244,6 +260,27 @@ mod tests {
     use super::*;
     use crate::base::ids::{GroupId, Slot};
     use crate::machine::custom::Call;
+
+    #[test]
+    fn an_unwritable_key_takes_only_the_writes_that_change_no_row() {
+        let mut rules = KeyRules { sink: vec![(SinkMode::Behind, Wanted::all())], ..KeyRules::default() };
+        rules.unwritable.add(Wanted::new(|key| key == b"{k}"), "its table is a view");
+        let encode = |command: Command<'_>| {
+            let mut bytes = Vec::new();
+            command.encode_into(&mut bytes);
+            bytes
+        };
+        let error = |task: &Task<'_>| rules.level_at_leader(task).err().map(|failed| failed.text);
+        let set = encode(Command::new(Op::Set, b"{k}"));
+        let task = Task::new(GroupId(0), Slot(0), &set);
+        assert!(error(&task).is_some_and(|text| text.ends_with("its table is a view")));
+        assert!(rules.guard()(&task.command).is_some() && !rules.keeps_levels());
+        assert_eq!(error(&Task { level: Level::Restored, ..task }), None);
+        let call = encode(Call::new(b"{k}", "book", b"").command(&mut Vec::new()));
+        for other in [encode(Command::new(Op::Set, b"{k}:other")), call] {
+            assert_eq!(error(&Task::new(GroupId(0), Slot(0), &other)), None);
+        }
+    }
 
     #[test]
     fn a_call_is_coherent_if_any_node_may_read_its_stream() {

@@ -469,5 +469,6 @@ fn key_rules(settings: &crate::config::Settings) -> KeyRules {
         read_anywhere: if_any(settings.reads_any()),
         cached: if_any(&settings.node().cache),
         sink: sink.collect(),
+        ..KeyRules::default()
     }
 }

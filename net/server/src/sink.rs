@@ -18,6 +18,7 @@ mod loader;
 #[cfg(not(quorate_no_postgres))]
 mod postgres;
 mod redb;
+mod refused_maps;
 mod restore;
 
 use std::collections::BTreeMap;
@@ -45,6 +46,7 @@ use crate::scheduler;
 use self::redb::Redb;
 pub use self::redb::read_audit;
 use copies::Age;
+use refused_maps::RefusedMaps;
 #[cfg(not(quorate_no_postgres))]
 use loader::Loader;
 #[cfg(not(quorate_no_postgres))]
@@ -223,6 +225,7 @@ pub(crate) fn start(
             is_open: false,
             claimed: FlatSet::new(),
             verify_at: None,
+            refused_maps: RefusedMaps::default(),
         };
         match address {
             #[cfg(not(quorate_no_postgres))]
@@ -258,6 +261,7 @@ struct Writer<'a> {
     claimed: FlatSet<GroupId>,
     /// When to read the marks back; `None` before the first connection.
     verify_at: Option<Instant>,
+    refused_maps: RefusedMaps,
 }
 
 impl Writer<'_> {
@@ -328,16 +332,24 @@ impl Writer<'_> {
             Err(why) => return self.record_failure(why),
         };
         self.sink_queue().record_set_aside(count, why);
-        match database.check_maps() {
-            Ok(findings) => self.sink_queue().record_findings(findings),
+        let findings = match database.check_maps() {
+            Ok(findings) => findings,
             Err(why) => return self.record_failure(why),
+        };
+        if let Some(keys) = self.refused_maps.update(&findings.maps) {
+            self.post_to_all(&SinkMessage::Unwritable(keys));
         }
+        self.sink_queue().record_findings(findings);
         for (cpu, group, key) in keys {
             self.shared.exchange.post_sink_message(cpu, SinkMessage::Again { group, key });
         }
         self.verify_at = Some(clock::now().saturating_add(VERIFY_EVERY));
+        self.post_to_all(&SinkMessage::Records(records));
+    }
+
+    fn post_to_all(&self, message: &SinkMessage) {
         for cpu in (0..).map(CpuId).take(self.shared.all_counters().count()) {
-            self.shared.exchange.post_sink_message(cpu, SinkMessage::Records(Arc::clone(&records)));
+            self.shared.exchange.post_sink_message(cpu, message.clone());
         }
         self.shared.exchange.wake_cpus();
     }

@@ -36,6 +36,7 @@ use quorate_engine::machine::stored::Stored;
 use quorate_engine::output::Token;
 use quorate_engine::quorum::QuorumPolicy;
 use quorate_engine::router::GroupNews;
+use quorate_engine::serving::Unwritable;
 use quorate_engine::sink::{Answer, Kept, Load, Refused, Row};
 use quorate_engine::time::Instant;
 use tokio::sync::oneshot;
@@ -232,6 +233,8 @@ pub(crate) enum SinkMessage {
     Loaded { load: Load, row: Result<Option<Stored>, String> },
     /// The database's records of the groups that were claimed on the current connection.
     Records(Arc<BTreeMap<GroupId, Kept>>),
+    /// The keys whose writes are refused from now on.
+    Unwritable(Unwritable),
 }
 
 /// A queued core operation.

@@ -12,6 +12,7 @@ use quorate_engine::slots::SlotRange;
 use quorate_engine::time::Instant;
 
 use super::load_queue::LoadQueue;
+use crate::config::table_map::TableMap;
 use crate::io::clock;
 
 /// The delays between automatic retries of a refused row.
@@ -120,13 +121,32 @@ pub(crate) struct SinkStatus {
     pub(crate) findings: Findings,
 }
 
-/// What the last check has found wrong with the tables. Each text names its map or table.
+/// What the last check has found out about the tables.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Findings {
-    /// Why maps cannot be written at all.
-    pub(crate) refusals: Vec<String>,
-    /// Which other writes will fail, or may be lost.
+    /// The maps that have been checked.
+    pub(crate) maps: Vec<MapVerdict>,
+    /// Which writes to the maps that are not refused will fail, or may be lost. Each text names its map or table.
     pub(crate) warnings: Vec<String>,
+}
+
+impl Findings {
+    pub(crate) fn refusals(&self) -> impl Iterator<Item = String> {
+        self.maps.iter().filter_map(MapVerdict::describe_refusal)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct MapVerdict {
+    pub(crate) map: TableMap,
+    /// Why the map cannot be written at all.
+    pub(crate) refusal: Option<String>,
+}
+
+impl MapVerdict {
+    pub(crate) fn describe_refusal(&self) -> Option<String> {
+        self.refusal.as_ref().map(|why| format!("{}: {why}", self.map))
+    }
 }
 
 /// Whether the database answers.
@@ -243,7 +263,7 @@ impl SinkQueue {
             State::Failing { since, .. } => format!("has been failing for {} s", clock::now().since(since).as_secs()),
             _ if lag > LAG_MAX => format!("is {} s behind", lag.as_secs()),
             _ if board.set_aside_count > 0 => format!("has rows set aside: {}", board.set_aside_count),
-            _ if !board.findings.refusals.is_empty() => String::from("refuses a table map"),
+            _ if board.findings.refusals().next().is_some() => String::from("refuses a table map"),
             State::Idle | State::Connected => return None,
         };
         Some(format!("the sink {what}; see SINK STATUS"))
@@ -327,7 +347,7 @@ impl SinkQueue {
     /// Logs the findings that are new.
     pub(crate) fn record_findings(&self, findings: Findings) {
         let known = &mut self.board.lock().findings;
-        for why in findings.refusals.iter().filter(|why| !known.refusals.contains(why)) {
+        for why in findings.refusals().filter(|why| known.refusals().all(|it| it != *why)) {
             tracing::error!(why, "a table map is refused, because it cannot be written");
         }
         for why in findings.warnings.iter().filter(|why| !known.warnings.contains(why)) {

@@ -109,6 +109,7 @@ impl Database {
             SinkMessage::Loaded { load, row } => read_through::finish_load(shard, now, &load, row),
             SinkMessage::Overwrite => sink.overwrite_tables(now, shard.engine()),
             SinkMessage::Records(records) => sink.verify(now, &records),
+            SinkMessage::Unwritable(keys) => shard.set_unwritable(keys),
             SinkMessage::Load => {
                 for Progress { group, state, .. } in sink.progress() {
                     match state {

@@ -200,8 +200,29 @@ fn a_map_that_cannot_be_written_is_refused_with_the_reason(database: &Database) 
     wait_for_log(&cluster, 1, "a table map is refused");
     until("status shows it", || cli(&cluster, 1, "status").1.contains("refuses a table map").then_some(()));
     assert_eq!(run_all(&cluster, "SET sound:1 1; GET c_grouped:1"), "OK 1");
+    let client = &mut cluster.connect(1);
+    for (name, why) in reasons {
+        let reply = client.ask(&["SET", &format!("{name}:1"), "2"]);
+        assert!(reply.is_error("ERR") && reply.error().contains(why), "{name}: {reply:?}");
+    }
+    let writes = "DEL c_grouped:1; MULTI; SET secured:1 2; EXEC";
+    assert_eq!(run_all(&cluster, writes), "-ERR OK -ERR");
+    let script = client.ask(&["EVAL", "return redis.call('SET', KEYS[1], 2)", "1", "secured:1"]);
+    assert!(script.error().contains("cannot store"), "{script:?}");
+    assert_eq!(run_all(&cluster, "GET secured:1; CACHE.EVICT c_grouped:1; GET c_grouped:1"), "nil 1 1");
     database.ask("DROP PUBLICATION p");
     until("the repair is noticed", || (!text(&status(&cluster, 1, "state")).contains("replica")).then_some(()));
+    assert_eq!(run_all(&cluster, "SET parted:1 3"), "OK");
+    assert_eq!(database.ask("TABLE parted"), [["1", "3"]]);
+
+    // A map that has worked sets its rows aside instead.
+    database.ask("REVOKE INSERT ON sound FROM writer");
+    database.ask(RECONNECT);
+    wait_for_state(&cluster, "refuses the map sound");
+    client.send(&["SET", "sound:2", "4"]);
+    wait_for_state(&cluster, "1 set aside");
+    database.ask("GRANT INSERT ON sound TO writer");
+    assert_eq!(client.receive(), Reply::ok());
 }
 
 fn an_unlogged_table_is_warned_of(database: &Database) {

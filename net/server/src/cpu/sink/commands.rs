@@ -169,7 +169,7 @@ fn state_of(board: &SinkStatus, groups: &[Progress]) -> String {
     let foreign = groups.iter().filter(|group| group.state == Stage::Foreign).count();
     let set_aside =
         (board.set_aside_count > 0).then(|| format!("{} set aside: {}", board.set_aside_count, board.set_aside_why));
-    let refusals = board.findings.refusals.iter().map(|why| format!("refuses the map {why}"));
+    let refusals = board.findings.refusals().map(|why| format!("refuses the map {why}"));
     let faults: Vec<String> = set_aside.into_iter().chain(refusals).collect();
     match &board.state {
         _ if board.is_paused => String::from("paused: run SINK RESUME to continue"),

@@ -17,7 +17,7 @@ use tokio_postgres::{Client, Error, SimpleQueryMessage};
 use super::read_through::ReadThrough;
 use super::tables::{self, Column, listed, literal, quoted, table_oid};
 use crate::config::table_map::TableMap;
-use crate::context::sink_queue::Findings;
+use crate::context::sink_queue::{Findings, MapVerdict};
 use crate::io::clock;
 
 /// The pause between two checks of a map that is not refused. Every poll checks the others.
@@ -68,14 +68,14 @@ const CATALOGUE: &str = concat!(
 /// The latest findings of one connection.
 #[derive(Debug)]
 pub(super) struct MapCheck {
-    /// In the order of the maps.
-    verdicts: Vec<Verdict>,
+    /// In the order of the maps; `None` until a check has ended.
+    verdicts: Vec<Option<Verdict>>,
     /// When each map is to be checked next, and then the schema `quorate`.
     due_at: Vec<Instant>,
     own_warning: Option<String>,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 struct Verdict {
     refusal: Option<String>,
     warnings: Vec<String>,
@@ -93,7 +93,7 @@ struct Prober<'a> {
 impl MapCheck {
     pub(super) fn new(maps: &[TableMap]) -> Self {
         Self {
-            verdicts: vec![Verdict::default(); maps.len()],
+            verdicts: vec![None; maps.len()],
             due_at: vec![clock::now(); maps.len() + 1],
             own_warning: None,
         }
@@ -136,12 +136,13 @@ impl MapCheck {
                 *due_at = began.saturating_add(POLL_WITHIN);
             }
             if !is_locked {
-                self.verdicts[place] = found;
+                self.verdicts[place] = Some(found);
             }
         }
-        let mut findings = Findings { refusals: Vec::new(), warnings: Vec::from_iter(self.own_warning.clone()) };
-        for (map, Verdict { refusal, warnings }) in maps.iter().zip(&self.verdicts) {
-            findings.refusals.extend(refusal.iter().map(|why| format!("{map}: {why}")));
+        let mut findings = Findings { maps: Vec::new(), warnings: Vec::from_iter(self.own_warning.clone()) };
+        for (map, verdict) in maps.iter().zip(&self.verdicts) {
+            let Some(Verdict { refusal, warnings }) = verdict else { continue };
+            findings.maps.push(MapVerdict { map: map.clone(), refusal: refusal.clone() });
             findings.warnings.extend(warnings.iter().map(|why| format!("{map}: {why}")));
         }
         Ok(findings)

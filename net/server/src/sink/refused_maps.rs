@@ -1,0 +1,44 @@
+//! Decides which table maps refuse the writes of clients: those that no check has found writable since the node started.
+//!
+//! A map that has worked once is not among them. A migration or a revoked privilege must not stop a feed, so its rows are set aside.
+
+use quorate_engine::serving::Unwritable;
+use quorate_engine::sink::Wanted;
+
+use crate::config::table_map::TableMap;
+use crate::context::sink_queue::MapVerdict;
+
+/// It outlives the connections to the database.
+#[derive(Debug, Default)]
+pub(super) struct RefusedMaps {
+    /// Each map that has been checked, with the reason for as long as it has always been refused.
+    checked: Vec<MapVerdict>,
+}
+
+impl RefusedMaps {
+    /// Takes the latest verdicts, and returns the keys to refuse if those have changed.
+    pub(super) fn update(&mut self, verdicts: &[MapVerdict]) -> Option<Unwritable> {
+        let mut has_changed = false;
+        for verdict in verdicts {
+            match self.checked.iter_mut().find(|known| known.map == verdict.map) {
+                Some(known) if known.refusal.is_none() || known.refusal == verdict.refusal => continue,
+                Some(known) => known.refusal.clone_from(&verdict.refusal),
+                None => self.checked.push(verdict.clone()),
+            }
+            has_changed = true;
+        }
+        has_changed.then(|| {
+            let mut unwritable = Unwritable::default();
+            for verdict in &self.checked {
+                if let Some(why) = verdict.describe_refusal() {
+                    unwritable.add(keys_of(verdict.map.clone()), &why);
+                }
+            }
+            unwritable
+        })
+    }
+}
+
+fn keys_of(map: TableMap) -> Wanted {
+    Wanted::new(move |key| str::from_utf8(key).is_ok_and(|key| map.matches(key)))
+}
