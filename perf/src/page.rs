@@ -7,11 +7,12 @@ use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::benchmarks::curve::Curve;
-use crate::benchmarks::disturb;
 use crate::benchmarks::workloads::results::{Figure, Row, Summary, geometric_mean, label};
 use crate::benchmarks::workloads::{BASELINE, QUORATE};
+use crate::benchmarks::{day, disturb};
+use crate::machine::Fingerprint;
 use crate::plot::{LoadChart, Point, duration};
-use crate::record::{About, version};
+use crate::record::{About, Run, version};
 use crate::systems::peers::ratios::Ratio;
 
 /// What to render.
@@ -51,6 +52,9 @@ struct Results {
     daemon: Option<Daemon>,
     seconds: f64,
     warm_up: f64,
+    recommended: Option<disturb::results::Results>,
+    failover: Option<Failover>,
+    day: Option<Day>,
     orders: Vec<Compared>,
     stream: Compared,
     curve: Curve,
@@ -66,10 +70,6 @@ struct Results {
 impl Results {
     fn page(&self) -> Option<String> {
         let Summary { reference: valkey, geometric_mean, worst_ratio, .. } = self.fifteen.summaries.first()?;
-        let [ours, theirs, ..] = &self.curve.points[..] else { return None };
-        let percentiles = |point: &Point| {
-            format!("{} at p50 and {} at p99", duration(point.p50_us.median), duration(point.p99_us.median))
-        };
         let machine = self.fifteen.machine.clone().with_build(self.daemon.clone());
         let (arrivals, recorded) = self.curve.recording?;
         let collections = self.others.rates().filter(|row| label(&row.name).is_none());
@@ -78,9 +78,6 @@ impl Results {
             mean = geometric_mean,
             worst = worst_ratio,
             valkey = valkey,
-            rate = thousands(ours.rate as f64),
-            ours = percentiles(ours),
-            theirs = percentiles(theirs),
             machine = self.about.machine,
             cpus = machine.cpus,
             cpu = machine.cpu,
@@ -88,10 +85,13 @@ impl Results {
             commit = machine.commit,
             build = machine.build,
             rounds = self.about.rounds,
-            recommended = Compared::table(self.orders.iter().chain([&self.stream]))?,
+            recommended = section(self.recommended.as_ref(), disturb::results::Results::to_recommended)?,
+            failover = section(self.failover.as_ref(), Failover::to_markdown)?,
+            day = section(self.day.as_ref(), Day::to_markdown)?,
+            orders = Compared::table(self.orders.iter().chain([&self.stream]))?,
             arrivals = arrivals,
             recorded = recorded,
-            credit = self.about.replay_credit,
+            credit = self.about.replay_credit.as_ref()?,
             curve = self.curve_table()?,
             disturb = self.disturb.as_ref().map_or(Some(String::new()), disturb::results::Results::to_markdown)?,
             seconds = self.seconds,
@@ -106,7 +106,7 @@ impl Results {
             leader = self.leader_table(valkey)?,
             delivery = duration(self.feed.value.median / 1e3),
             delivery_ratio = self.feed.ratio,
-            baseline = self.about.baseline_name,
+            baseline = self.about.baseline_name.as_ref()?,
             resources = self.resources_table(valkey)?,
         ))
     }
@@ -115,7 +115,7 @@ impl Results {
         let loads = || self.curve.points.chunk_by(Point::is_beside);
         let systems: Vec<_> = loads().next()?.iter().map(|point| format!("{}: p50, p99", point.system)).collect();
         let rows = loads().map(|points| {
-            let cell = |point: &Point| format!("{}, {}", duration(point.p50_us.median), duration(point.p99_us.median));
+            let cell = |point: &Point| format!("{}, {}", duration(point.p50_us.median), with_range(point.p99_us));
             let arrivals = if points[0].is_replay { "bursts" } else { "Poisson" };
             let cells: Vec<_> = points.iter().map(cell).collect();
             Some(format!("{}, {arrivals} | {}", thousands(points[0].rate as f64), cells.join(" | ")))
@@ -135,7 +135,8 @@ impl Results {
             let (rate, ratio) = (thousands(row.values.get(QUORATE)?.median), row.ratios.get(BASELINE)?);
             Some(format!("{}, through all nodes | {rate} | | | {ratio}", label(&row.name)?))
         });
-        let heading = format!("Workload | Quorate/s | Valkey/s | To Valkey | To {}", self.about.baseline_name);
+        let heading =
+            format!("Workload | Quorate/s | Valkey/s | To Valkey | To {}", self.about.baseline_name.as_ref()?);
         table(&heading, everyday.chain([Some(means)]).chain(spread))
     }
 
@@ -161,7 +162,55 @@ impl Results {
             let cell = |system| Some(format!("{:.decimals$}", row.values.get(system)?.median));
             Some(format!("{name} | {} | {} | {}", cell(QUORATE)?, cell(valkey)?, cell(BASELINE)?))
         });
-        table(&format!("Figure | Quorate | Valkey | {}", self.about.baseline_name), threads.chain(memory))
+        table(&format!("Figure | Quorate | Valkey | {}", self.about.baseline_name.as_ref()?), threads.chain(memory))
+    }
+}
+
+/// The entry of `faults --only kill-leader`.
+#[derive(Deserialize)]
+struct Failover {
+    run: Run,
+    lines: Vec<Kill>,
+}
+
+/// A line of that output. The last one is a summary, and has no gap.
+#[derive(Deserialize)]
+struct Kill {
+    gap_ms: Option<f64>,
+}
+
+impl Failover {
+    fn to_markdown(&self) -> Option<String> {
+        let gaps_us: Vec<_> = self.lines.iter().filter_map(|kill| Some(1e3 * kill.gap_ms?)).collect();
+        let pause = (!gaps_us.is_empty()).then(|| with_range(Ratio::of(&gaps_us)))?;
+        Some(format!(include_str!("faults/section.md"), pause = pause, kills = gaps_us.len(), run = self.run))
+    }
+}
+
+/// The entry of `day`.
+#[derive(Deserialize)]
+struct Day {
+    run: Run,
+    sizes: day::Sizes,
+    lines: Vec<Compared>,
+}
+
+impl Day {
+    fn to_markdown(&self) -> Option<String> {
+        let count = |count: u32| match count {
+            1_000_000.. => format!("{} million", f64::from(count) / 1e6),
+            _ => count.to_string(),
+        };
+        Some(format!(
+            include_str!("benchmarks/day/section.md"),
+            resting = count(self.sizes.resting),
+            burst = count(self.sizes.burst),
+            expiring = count(self.sizes.expiring),
+            rate = day::RATE,
+            rounds = self.run.rounds,
+            run = self.run,
+            rows = Compared::table(self.lines.iter())?,
+        ))
     }
 }
 
@@ -194,6 +243,12 @@ pub(crate) struct Machine {
     pub(crate) build: String,
 }
 
+impl From<Fingerprint> for Machine {
+    fn from(Fingerprint { cpu, cpus, kernel, commit, build, .. }: Fingerprint) -> Self {
+        Self { cpu, cpus, kernel, commit, build }
+    }
+}
+
 impl Machine {
     /// Names the build of a daemon instead of the harness's, if the daemon describes it.
     pub(crate) fn with_build_of(self, daemon: &Path) -> Self {
@@ -215,7 +270,7 @@ struct Daemon {
     build: String,
 }
 
-/// A line of the output of `latency`, `local` or `feed`.
+/// A line of the output of `latency`, `local`, `feed` or `day`.
 #[derive(Deserialize)]
 struct Compared {
     figure: String,
@@ -232,10 +287,24 @@ impl Compared {
 
     fn cells(&self) -> String {
         let Self { figure, value, baseline, baseline_value, ratio } = self;
-        let show = if figure.ends_with(" us") { duration } else { thousands };
-        let figure = figure.trim_end_matches(" us");
+        let show = |value: f64| match figure {
+            _ if figure.ends_with(" us") => duration(value),
+            _ if figure.ends_with("/s") => thousands(value),
+            _ => format!("{value:.0}"),
+        };
+        let figure = figure.trim_end_matches(" us").trim_end_matches(',');
         format!("{figure} | {} | {baseline}, {} | {ratio}", show(value.median), show(baseline_value.median))
     }
+}
+
+/// Returns the body of a section whose entry may be absent. Its heading stays, because other pages link to it.
+fn section<T>(entry: Option<&T>, render: fn(&T) -> Option<String>) -> Option<String> {
+    entry.map_or(Some("These figures have not been recorded.\n".to_owned()), render)
+}
+
+/// Formats microseconds as a median with its range.
+pub(crate) fn with_range(Ratio { median, min, max }: Ratio) -> String {
+    format!("{} ({} to {})", duration(median), duration(min), duration(max))
 }
 
 /// Returns the cells of Quorate's rate, Valkey's, and their ratio.

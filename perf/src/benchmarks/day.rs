@@ -11,6 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Result, ensure};
 use quorate::archive::Replay;
+use serde::{Deserialize, Serialize};
 
 use super::local::machines;
 use crate::measure::seconds;
@@ -18,28 +19,38 @@ use crate::report::Report;
 use crate::rounds::{Row, run_rounds};
 use exchange::{Exchange, Window};
 
-/// The size of the day.
+/// What to measure.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Trial {
     /// Days
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: u32,
-    /// Orders that rest all day
-    #[arg(long, default_value_t = 5_000_000, value_parser = clap::value_parser!(u32).range(1..))]
-    resting: u32,
-    /// Orders that expire at the close
-    #[arg(long, default_value_t = 400_000, value_parser = clap::value_parser!(u32).range(1..))]
-    expiring: u32,
-    /// Inputs of the long burst, over which memory is compared
-    #[arg(long, default_value_t = 50_000_000, value_parser = clap::value_parser!(u32).range(50..=1_000_000_000))]
-    burst: u32,
+    #[command(flatten)]
+    sizes: Sizes,
     /// Orders per second of the steady feed
-    #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    #[arg(long, default_value_t = RATE, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     rate: u64,
     /// Length of the quiet window. A second one is 2.2 times as long, so that by default it has an audit
     #[arg(long, default_value = "5", value_parser = seconds)]
     seconds: Duration,
 }
+
+/// The size of the day.
+#[derive(Clone, Debug, clap::Args, Serialize, Deserialize)]
+pub(crate) struct Sizes {
+    /// Orders that rest all day
+    #[arg(long, default_value_t = 5_000_000, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) resting: u32,
+    /// Orders that expire at the close
+    #[arg(long, default_value_t = 400_000, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) expiring: u32,
+    /// Inputs of the long burst, over which memory is compared
+    #[arg(long, default_value_t = 50_000_000, value_parser = clap::value_parser!(u32).range(50..=1_000_000_000))]
+    pub(crate) burst: u32,
+}
+
+/// The default of `--rate`, which `record` uses.
+pub(crate) const RATE: u64 = 5_000;
 
 /// The rows of a window, beside the quiet one.
 macro_rules! window_rows {
@@ -59,8 +70,9 @@ impl Trial {
     }
 
     fn run_day(&self, harness: &Path) -> Result<Vec<Row>> {
+        let Sizes { resting, expiring, burst } = self.sizes;
         let small_failover = Exchange::open(harness, 1_000, self.rate)?.fail_over()?;
-        let mut exchange = Exchange::open(harness, self.resting, self.rate)?;
+        let mut exchange = Exchange::open(harness, resting, self.rate)?;
         let (opening, closing) = (exchange.file("open.dump"), exchange.file("close.dump"));
         // The nodes are still writing out the book at first.
         exchange.idle(self.seconds)?;
@@ -72,16 +84,16 @@ impl Trial {
         rows.extend(window_rows!("backup", exchange.beside_feed(Exchange::back_up)?, &quiet));
         rows.push(("failover, us", exchange.fail_over()?, "1,000 orders", small_failover));
         // The absent node falls behind the log.
-        exchange.burst(self.resting / 5)?;
+        exchange.burst(resting / 5)?;
         rows.extend(window_rows!("rejoin", exchange.beside_feed(Exchange::rejoin)?, &quiet));
 
-        let before = exchange.burst(self.burst / 10)?;
-        let resident = (0..9).map(|_| exchange.burst(self.burst / 10)).collect::<Result<Vec<_>>>()?;
+        let before = exchange.burst(burst / 10)?;
+        let resident = (0..9).map(|_| exchange.burst(burst / 10)).collect::<Result<Vec<_>>>()?;
         eprintln!("  resident MB after each tenth of the long burst: {before:.0} {resident:.0?}");
         rows.push(("resident MB after the long burst", resident[8], "after its first tenth", before));
 
-        let (close, leader_time) = exchange.close(self.expiring)?;
-        let per_order = leader_time.as_secs_f64() * 1e9 / f64::from(self.expiring);
+        let (close, leader_time) = exchange.close(expiring)?;
+        let per_order = leader_time.as_secs_f64() * 1e9 / f64::from(expiring);
         rows.push(("close, leader's ns per order", per_order, "per pipelined order", exchange.order_ns()));
         rows.extend(window_rows!("SET beside the close", close, &quiet));
 

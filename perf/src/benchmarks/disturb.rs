@@ -15,7 +15,6 @@ pub(crate) mod results;
 pub(super) mod servers;
 pub(super) mod turns;
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -23,11 +22,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use clap::builder::PossibleValuesParser;
-use serde_json::{Map, Value};
 
 use super::workloads::{BASELINE, QUORATE, server_name};
 use crate::measure::seconds;
 use crate::page::Machine;
+use crate::record::Run;
 use crate::report::{Report, round};
 use crate::rounds::Valkey;
 use crate::systems::quorum::find_daemon;
@@ -52,6 +51,9 @@ pub(crate) struct Trial {
     /// Writes per second of the feed
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(100..=100_000))]
     rate: u64,
+    /// Give each write of the feed a request id, with REQUEST.RUN; Valkey still gets plain SETs
+    #[arg(long)]
+    ids: bool,
     /// Divide the numbers of keys, elements, clients and bytes of the events by this, to check the set-up
     #[arg(long, value_name = "DIVISOR", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     shrink: u32,
@@ -69,9 +71,6 @@ pub(crate) struct Trial {
     /// Do not measure Valkey
     #[arg(long, conflicts_with = "valkey")]
     no_valkey: bool,
-    /// Replace the results of this benchmark in a file that record has written
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["shrink", "no_valkey"], requires_all = ["machine", "baseline", "baseline_name"])]
-    record: Option<PathBuf>,
     /// What the page calls this machine
     #[arg(long, value_name = "TEXT")]
     machine: Option<String>,
@@ -82,8 +81,6 @@ pub(crate) struct Trial {
 
 impl Trial {
     pub(crate) fn run(&self, harness: &Path, report: &Report) -> Result<()> {
-        // A wrong file is found before the long run.
-        self.record.as_deref().map(read_record).transpose()?;
         let systems = self.systems(harness)?;
         let (mut samples, mut failed) = (Vec::new(), Vec::new());
         for round in 1..=self.rounds {
@@ -107,12 +104,10 @@ impl Trial {
                 eprintln!("round {round} of {}: {name} took {:.0?}", self.rounds, began.elapsed());
             }
         }
-        let machine: Machine = serde_json::from_value(serde_json::to_value(report.fingerprint())?)?;
+        let machine = Machine::from(report.fingerprint()).with_build_of(&find_daemon(harness, self.quorate.as_ref())?);
         let results = Results {
-            machine_name: self.machine.clone(),
+            run: Run { machine_name: self.machine.clone(), machine, rounds: self.rounds },
             baseline_name: self.baseline_name.clone(),
-            machine: machine.with_build_of(&find_daemon(harness, self.quorate.as_ref())?),
-            rounds: self.rounds,
             seconds: self.seconds.as_secs_f64(),
             rate: self.rate,
             shrink: self.shrink,
@@ -121,13 +116,6 @@ impl Trial {
         report.show_object(&results, &results.to_text())?;
         report.save("disturb.json", &serde_json::to_string(&results)?)?;
         report.save("disturb.svg", &results.to_svg())?;
-        if let Some(path) = &self.record {
-            let mut record = read_record(path)?;
-            record.insert("disturb".to_owned(), serde_json::to_value(&results)?);
-            let path = if failed.is_empty() { path.clone() } else { path.with_extension("partial") };
-            fs::write(&path, format!("{}\n", Value::Object(record)))
-                .with_context(|| format!("cannot write {}", path.display()))?;
-        }
         ensure!(failed.is_empty(), "events have failed: {}", failed.join(", "));
         Ok(())
     }
@@ -203,7 +191,9 @@ impl Trial {
     fn measure(&self, stage: &mut Stage, event: &Event, start: Instant, sample: Sample) -> Result<Sample> {
         let (address, is_over) = (stage.servers.address(), AtomicBool::new(false));
         let feed = (event.beside != Beside::Nothing).then(|| Feed::new(self.rate, start - LEAD_IN));
-        let (sets, window_start) = (feed::sets(event.beside), start.into());
+        // Servers meet each event once, so its name keeps the ids from repeating.
+        let id_prefix = (self.ids && stage.servers.nodes().is_some()).then_some(event.name);
+        let (sets, window_start) = (feed::sets(event.beside, id_prefix), start.into());
         // The event stays on this thread, since a process that it starts ends with its thread.
         let (duration, feed) = thread::scope(|scope| {
             let feeding = feed.map(|feed| scope.spawn(|| feed.run(&address, sets, &window_start, &is_over)));
@@ -229,11 +219,6 @@ fn complete(stage: &mut Stage, event: &Event) -> Result<Option<Duration>> {
         End::Reply => Some(duration),
         End::Settled => Some(duration + stage.settle()?),
     })
-}
-
-fn read_record(path: &Path) -> Result<Map<String, Value>> {
-    let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    serde_json::from_slice(&bytes).with_context(|| format!("{} is not a file that record has written", path.display()))
 }
 
 fn sleep_until(time: Instant) {

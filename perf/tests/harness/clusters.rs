@@ -94,6 +94,26 @@ fn a_feed_is_measured_beside_every_event_and_joins_the_page() -> Result<()> {
 }
 
 #[test]
+fn a_feed_with_ids_is_served_and_gives_the_headline() -> Result<()> {
+    let Some(((_machine, _), server)) = share_machine().zip(needs::require("redis-server")) else { return Ok(()) };
+    let folder = TempFolder::new()?;
+    let mut command = steady(
+        "--json disturb --ids --only quiet,expiry,load,backup,rejoin --shrink 1000 --rate 200 --seconds 0.02 --rounds 1",
+    );
+    let results = json_lines(&run(command.arg("--valkey").arg(server))).remove(0);
+    let mut quiet = results["samples"].as_array().unwrap().iter().filter(|sample| sample["event"] == "quiet");
+    assert!(quiet.all(|sample| sample["feed"]["errors"] == 0), "{results}");
+
+    let mut record: Value = serde_json::from_str(include_str!("../../results.json"))?;
+    record["recommended"] = results;
+    fs::write(folder.path().join("results.json"), record.to_string())?;
+    run(steady("page results.json .").current_dir(folder.path()));
+    let page = fs::read_to_string(folder.path().join("performance.md"))?;
+    assert!(page.contains("## The recommended path\n\n- In a quiet feed of 200 writes a second"), "{page}");
+    Ok(())
+}
+
+#[test]
 fn writes_are_measured_during_a_split_and_moves() {
     assert_reports("moves --partitions 2 --keys 2000 --rate 500 --count 200 --rounds 1", &["/baseline_value/median"]);
 }

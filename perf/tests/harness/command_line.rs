@@ -92,11 +92,30 @@ fn record_has_valid_command_lines_and_continues_after_a_failure() -> Result<()> 
     let output = command.current_dir(folder.path()).output()?;
     // A usage error would exit with 2. Only the orders need neither program.
     let count = |text| String::from_utf8_lossy(&output.stderr).matches(text).count();
-    assert_eq!((output.status.code(), count("running "), count("exit status: 2")), (Some(1), 9, 0), "{output:?}");
+    assert_eq!((output.status.code(), count("running "), count("exit status: 2")), (Some(1), 10, 0), "{output:?}");
     // They may fail too, as 10 ms can pass without a request.
     let has_orders = fs::read_to_string(folder.path().join("results.partial"))?.contains("\"orders\":");
-    assert_eq!(count("has failed: exit status: 1\n"), 9 - usize::from(has_orders), "{output:?}");
+    assert_eq!(count("has failed: exit status: 1\n"), 10 - usize::from(has_orders), "{output:?}");
     assert_eq!(["results.json", "results.partial"].map(|name| folder.path().join(name).exists()), [false, true]);
+    Ok(())
+}
+
+#[test]
+fn single_entries_need_only_their_own_flags_and_a_failure_keeps_the_file() -> Result<()> {
+    let (_machine, folder) = (share_machine(), TempFolder::new()?);
+    let (path, old) = (folder.path().join("results.json"), "{\"day\":1,\"recommended\":2}\n");
+    fs::write(&path, old)?;
+    let mut command = harness(
+        "record results.json --only recommended --machine m --rounds 1 --quorate /bin/false --valkey /bin/false",
+    );
+    let output = command.current_dir(folder.path()).output()?;
+    let count = |text| String::from_utf8_lossy(&output.stderr).matches(text).count();
+    assert_eq!(
+        (output.status.code(), count("running "), count("has failed: exit status: 1\n")),
+        (Some(1), 1, 1),
+        "{output:?}"
+    );
+    assert_eq!(fs::read_to_string(path)?, old);
     Ok(())
 }
 
@@ -123,6 +142,9 @@ fn usage_errors_exit_with_2_and_failures_with_1_and_a_remedy() -> Result<()> {
         ("curve --replay /nowhere", 1, "cannot replay /nowhere"),
         ("curve --replay Cargo.toml", 1, "line 2 does not begin with a whole number"),
         ("page Cargo.toml /nowhere", 1, "not a file that record has written"),
+        ("record /nowhere --machine m", 2, "--baseline"),
+        ("record Cargo.toml --machine m --only day", 1, "not a file that record has written"),
+        ("record /nowhere --machine m --only disturb --quorate /bin/false --valkey /bin/false", 1, "needs --baseline"),
         ("floor --nodes 4", 1, "4 nodes: choose 3 or 5"),
     ] {
         let output = harness(arguments).output()?;

@@ -93,13 +93,16 @@ impl Feed {
     }
 }
 
-/// Returns `SET`s without end.
-pub(super) fn sets(beside: Beside) -> impl Iterator<Item = Vec<u8>> {
+/// Returns `SET`s without end. With a prefix, each has its own request id.
+pub(super) fn sets(beside: Beside, id_prefix: Option<&'static str>) -> impl Iterator<Item = Vec<u8>> {
     let partition = |key: &str| slot_of(key.as_bytes()).0 / (SLOT_COUNT / PARTITIONS);
     let avoided = (beside == Beside::OtherPartitions).then(|| partition(TAG));
     let keys = (0..KEYS).cycle().map(|number| format!("feed:{number:08}"));
     let value = String::from_utf8_lossy(VALUE);
-    keys.filter(move |key| Some(partition(key)) != avoided).map(move |key| encode(&["SET", &key, &value]))
+    keys.filter(move |key| Some(partition(key)) != avoided).enumerate().map(move |(number, key)| match id_prefix {
+        Some(prefix) => encode(&["REQUEST.RUN", &key, "ID", &format!("{prefix}-{number}"), "DO", "SET", &key, &value]),
+        None => encode(&["SET", &key, &value]),
+    })
 }
 
 fn await_input(connection: &Connection, timeout: Duration) -> Result<bool> {

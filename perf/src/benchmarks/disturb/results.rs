@@ -1,4 +1,4 @@
-//! The results of `disturb`: every round, and the medians as text, as a chart and as a section of the page.
+//! The results of `disturb`: every round, and the medians as text, as a chart and as sections of the page.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,16 +6,16 @@ use super::catalog::{Beside, EVENTS, Event};
 use super::feed::Figures;
 use super::turns::Turns;
 use crate::benchmarks::workloads::{BASELINE, QUORATE};
-use crate::page::{Machine, table};
+use crate::page::{Machine, table, with_range};
 use crate::plot::{EventChart, EventRow, duration};
+use crate::record::Run;
 use crate::systems::peers::ratios::Ratio;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Results {
-    pub(super) machine_name: Option<String>,
+    #[serde(flatten)]
+    pub(super) run: Run,
     pub(super) baseline_name: Option<String>,
-    pub(super) machine: Machine,
-    pub(super) rounds: u32,
     pub(super) seconds: f64,
     pub(super) rate: u64,
     pub(super) shrink: u32,
@@ -89,7 +89,7 @@ impl Results {
         }
         format!(
             "{text}\nMedians of {} rounds; errors are summed. Turns are in processor time, as the bounds of buckets.\n* {OTHERS}",
-            self.rounds
+            self.run.rounds
         )
     }
 
@@ -104,11 +104,11 @@ impl Results {
                 turn: ours.summary(TURN_MAX),
             })
         });
-        let Machine { cpus, cpu, kernel, .. } = &self.machine;
+        let Machine { cpus, cpu, kernel, .. } = &self.run.machine;
         EventChart {
             subtitle: format!(
                 "{} SETs a second on one connection. Median and range of {} rounds. * {OTHERS}",
-                self.rate, self.rounds
+                self.rate, self.run.rounds
             ),
             footer: format!("Three servers and the client on {cpus} x {cpu}, Linux {kernel}"),
             reference: self.valkey().to_owned(),
@@ -123,15 +123,12 @@ impl Results {
         let ratio = |series: &Series<'_>| series.ratio(DURATION).map(|ratio| ratio.to_string()).unwrap_or_default();
         let events = self.events().filter(|event| event.beside != Beside::Nothing).map(|event| {
             let [ours, valkey, baseline] = series(event);
-            let [p50, p99, turn, longest, took] = [P50, P99, TURN_P999, TURN_MAX, DURATION].map(|it| ours.cell(it));
+            let [p50, turn, longest, took] = [P50, TURN_P999, TURN_MAX, DURATION].map(|it| ours.cell(it));
             let run = ours.median_turns().and_then(|turns| turns.longest_run.as_ref());
             let job = run.map(|run| format!(", `{}`", run.job)).unwrap_or_default();
-            let errors = Some(ours.errors()).filter(|count| *count > 0).map(|count| format!(", {count} errors"));
-            let (label, mark, errors) = (event.label, mark(event).replace('*', "\\*"), errors.unwrap_or_default());
-            let (theirs, ratio) = (valkey.cell(P99), ratio(&baseline));
-            Some(format!(
-                "{label}{mark} | {p50} | {p99}{errors} | {theirs} | {turn} | {longest}{job} | {took} | {ratio}"
-            ))
+            let (label, mark) = (event.label, mark(event).replace('*', "\\*"));
+            let (p99, theirs, ratio) = (ours.tail(), valkey.tail(), ratio(&baseline));
+            Some(format!("{label}{mark} | {p50} | {p99} | {theirs} | {turn} | {longest}{job} | {took} | {ratio}"))
         });
         let scripts = self.events().filter(|event| event.beside == Beside::Nothing).map(|event| {
             let [ours, valkey, _] = series(event);
@@ -139,25 +136,50 @@ impl Results {
         });
         let heading =
             "Beside the feed | p50 | p99 | Valkey's p99 | p99.9 of turns | Longest turn | Duration | To the baseline";
-        let Machine { cpus, cpu, kernel, commit, build } = &self.machine;
         let of_baseline = self.samples.iter().filter(|sample| sample.system == BASELINE);
         Some(format!(
             include_str!("section.md"),
             rate = self.rate,
             seconds = self.seconds,
-            rounds = self.rounds,
+            rounds = self.run.rounds,
             valkey = self.valkey(),
             baseline = self.baseline_name.as_ref()?,
             baseline_rounds = of_baseline.map(|sample| sample.round).max().unwrap_or(0),
-            machine = self.machine_name.as_ref()?,
-            cpus = cpus,
-            cpu = cpu,
-            kernel = kernel,
-            commit = commit,
-            build = build,
+            run = self.run,
             events = table(heading, events)?,
             others = OTHERS,
             scripts = table("Script | Quorate | Valkey | Ratio", scripts)?,
+        ))
+    }
+
+    /// Returns the section of the page for a run with `--ids`.
+    pub(crate) fn to_recommended(&self) -> Option<String> {
+        let series = |event| [QUORATE, self.valkey()].map(|system| Series { results: self, event, system });
+        let rows = self.events().map(|event| {
+            let cells = series(event).map(|series| format!("{} | {}", series.cell(P50), series.tail()));
+            Some(format!("{} | {}", event.label, cells.join(" | ")))
+        });
+        let named = |name| self.events().find(|event| event.name == name).map(series);
+        let [quiet, expiry, load, backup, rejoin] = ["quiet", "expiry", "load", "backup", "rejoin"].map(named);
+        let [ours, theirs] =
+            quiet?.map(|series| format!("{} at p50 and {} at p99", series.cell(P50), series.cell(P99)));
+        let disturbed = [expiry?, load?, backup?, rejoin?];
+        let [our_tails, their_tails] = [0, 1].map(|system| {
+            let [expiry, load, backup, rejoin] = disturbed.map(|series| series[system].cell(P99));
+            format!("{expiry}, {load}, {backup} and {rejoin}")
+        });
+        Some(format!(
+            include_str!("recommended.md"),
+            rate = self.rate,
+            ours = ours,
+            theirs = theirs,
+            our_tails = our_tails,
+            their_tails = their_tails,
+            valkey = self.valkey(),
+            seconds = self.seconds,
+            rounds = self.run.rounds,
+            run = self.run,
+            events = table("Beside the feed | p50 | p99 | Valkey's p50 | Valkey's p99", rows)?,
         ))
     }
 
@@ -195,6 +217,12 @@ impl<'a> Series<'a> {
 
     fn cell(self, figure: Figure) -> String {
         self.summary(figure).map(|summary| duration(summary.median)).unwrap_or_default()
+    }
+
+    /// Returns the cell of the p99, with its range and any errors.
+    fn tail(self) -> String {
+        let errors = Some(self.errors()).filter(|count| *count > 0).map(|count| format!(", {count} errors"));
+        self.summary(P99).map(with_range).into_iter().chain(errors).collect()
     }
 
     /// Divides Quorate's figure by this system's, round by round.
