@@ -100,6 +100,7 @@ mod takeover;
 mod teardown;
 mod tokio_client;
 mod tracking;
+mod trading_feed;
 mod transactions;
 mod upgrade;
 mod versions;
