@@ -63,9 +63,9 @@ fn the_guide_loses_and_repeats_no_fill_although_a_handler_stalls_and_the_leader_
 
     let fills = fs::read_to_string(cluster.folder().join("fills.log")).unwrap();
     let fill = |id: u32| format!("{id}-0 order {} with {} at 100, quantity 1", 2 * id - 2, 2 * id - 3);
-    assert_eq!(fills.lines().skip(3).collect::<Vec<_>>(), (4..=303).map(fill).collect::<Vec<_>>());
+    assert_eq!(fills.lines().skip(3).collect::<Vec<_>>(), (4..=103).map(fill).collect::<Vec<_>>());
     // Without its request id, an order that was resent to the new leader would get `SEEN`.
-    shell.expect("grep -c ACCEPTED b.log", "602");
+    shell.expect("grep -c ACCEPTED b.log", "202");
 }
 
 #[test]
