@@ -379,8 +379,12 @@ pub(crate) fn refusal(leaf: &Command<'_>) -> Option<&'static str> {
     if collections::writes_collection(leaf) {
         return Some(COLLECTION);
     }
-    // It would remove the key as a `DEL` does.
-    (leaf.descriptor().ttl)(leaf).is_some_and(|ttl| ttl <= 0).then_some(ALREADY_EXPIRED)
+    expires_at_once(leaf).then_some(ALREADY_EXPIRED)
+}
+
+/// Whether a leaf gives a time to live that has run out, and so removes its key as a `DEL` does.
+pub(crate) fn expires_at_once(leaf: &Command<'_>) -> bool {
+    (leaf.descriptor().ttl)(leaf).is_some_and(|ttl| ttl <= 0)
 }
 
 /// Whether an executed command removes keys that it does not name.

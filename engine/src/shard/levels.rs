@@ -25,8 +25,8 @@ const NOT_STORED: &str = "ERR the database stores only strings and hashes, so co
     take no ACK SINK, and a key in group or sync mode holds no collection; use a key outside sink.group and sink.sync";
 const EVALUATED_SYNC: &str = "ERR a script or a command on several keys cannot write a key in sync mode (sink.mode, \
     sink.sync), so nothing was done; write it with a command of its own";
-const EVALUATED_UNWRITABLE: &str = "ERR nothing was done, because the database cannot store a key that this script or \
-    command writes; SINK STATUS at the key's leader has the reason";
+const EVALUATED_UNWRITABLE: &str = "ERR this attempt had no effect, because the database cannot store a key that it \
+    writes; SINK STATUS at the key's leader has the reason";
 
 /// The keys that are configured to be treated specially; by default, none.
 #[derive(Debug, Default)]
@@ -75,10 +75,9 @@ impl KeyRules {
     /// Returns the level at which the leader executes a task, and what the reply then waits for.
     #[inline]
     pub(super) fn level_at_leader(&self, task: &Task<'_>) -> Result<(Level, Option<Until>), Failed> {
-        // A write that is sent again may have taken effect at an earlier leader.
+        // An inquiry is about a write that may have taken effect at an earlier leader.
         if let Some(text) = self.unwritable_refusal(&task.command)
             && task.level != Level::Restored
-            && task.resent_in.is_none()
             && !task.serial.is_inquiry()
         {
             return Err(Failed::refused(Code::NotBuilt, text));
@@ -101,7 +100,7 @@ impl KeyRules {
     /// Whether every task at [`Level::Commit`] runs at that level, and its reply waits for nothing else.
     #[inline]
     pub(super) fn keeps_levels(&self) -> bool {
-        self.read_anywhere.is_none() && self.strictest() <= Some(SinkMode::Behind) && self.unwritable.is_empty()
+        self.read_anywhere.is_none() && self.strictest() <= Some(SinkMode::Behind)
     }
 
     /// Whether a replica may answer a read without asking the leader.
@@ -274,10 +273,12 @@ mod tests {
         let set = encode(Command::new(Op::Set, b"{k}"));
         let task = Task::new(GroupId(0), Slot(0), &set);
         assert!(error(&task).is_some_and(|text| text.ends_with("its table is a view")));
-        assert!(rules.guard()(&task.command).is_some() && !rules.keeps_levels());
+        assert!(rules.guard()(&task.command).is_some());
         assert_eq!(error(&Task { level: Level::Restored, ..task }), None);
+        let expire = |time| encode(Command { time, ..Command::new(Op::Expire, b"{k}") });
+        assert!(error(&Task::new(GroupId(0), Slot(0), &expire(0))).is_some());
         let call = encode(Call::new(b"{k}", "book", b"").command(&mut Vec::new()));
-        for other in [encode(Command::new(Op::Set, b"{k}:other")), call] {
+        for other in [encode(Command::new(Op::Set, b"{k}:other")), expire(1), call] {
             assert_eq!(error(&Task::new(GroupId(0), Slot(0), &other)), None);
         }
     }

@@ -5,7 +5,7 @@
 use super::sink::Wanted;
 use crate::machine::collections;
 use crate::machine::command::{Change, Command};
-use crate::machine::read_through::changes_only_copy;
+use crate::machine::read_through::{changes_only_copy, expires_at_once};
 
 /// Sets of keys whose rows cannot be written, each with the error that a write gets.
 #[derive(Clone, Debug, Default)]
@@ -14,7 +14,8 @@ pub struct Unwritable(Vec<(Wanted, String)>);
 impl Unwritable {
     /// Adds keys, and says why the database cannot store them.
     pub fn add(&mut self, keys: Wanted, why: &str) {
-        self.0.push((keys, format!("ERR nothing was done, because the database cannot store this key: {why}")));
+        self.0
+            .push((keys, format!("ERR this attempt had no effect, because the database cannot store this key: {why}")));
     }
 
     #[inline]
@@ -28,7 +29,8 @@ impl Unwritable {
         let mut refusal = None;
         if !self.is_empty() {
             command.executed().for_each_leaf(&mut |leaf| {
-                if leaf.is_evaluated() || collections::writes_collection(leaf) || changes_only_copy(leaf) {
+                let keeps_row = changes_only_copy(leaf) && !expires_at_once(leaf);
+                if keeps_row || leaf.is_evaluated() || collections::writes_collection(leaf) {
                     return;
                 }
                 leaf.changes(|change| {

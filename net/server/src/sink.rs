@@ -46,11 +46,11 @@ use crate::scheduler;
 use self::redb::Redb;
 pub use self::redb::read_audit;
 use copies::Age;
-use refused_maps::RefusedMaps;
 #[cfg(not(quorate_no_postgres))]
 use loader::Loader;
 #[cfg(not(quorate_no_postgres))]
 use postgres::{CachedKeys, Postgres};
+use refused_maps::RefusedMaps;
 pub use restore::RestoreProgress;
 
 /// The timeout of a query, after which the connection is dropped.

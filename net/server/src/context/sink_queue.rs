@@ -141,6 +141,8 @@ pub(crate) struct MapVerdict {
     pub(crate) map: TableMap,
     /// Why the map cannot be written at all.
     pub(crate) refusal: Option<String>,
+    /// Whether the role can read the table and its mapped columns.
+    pub(crate) has_table: bool,
 }
 
 impl MapVerdict {

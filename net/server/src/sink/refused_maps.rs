@@ -1,6 +1,7 @@
 //! Decides which table maps refuse the writes of clients: those that no check has found writable since the node started.
 //!
-//! A map that has worked once is not among them. A migration or a revoked privilege must not stop a feed, so its rows are set aside.
+//! A migration must not stop a feed. So a map that has worked once is not among them, nor is one whose table is yet to be created.
+//! The rows of those are set aside.
 
 use quorate_engine::serving::Unwritable;
 use quorate_engine::sink::Wanted;
@@ -19,7 +20,7 @@ impl RefusedMaps {
     /// Takes the latest verdicts, and returns the keys to refuse if those have changed.
     pub(super) fn update(&mut self, verdicts: &[MapVerdict]) -> Option<Unwritable> {
         let mut has_changed = false;
-        for verdict in verdicts {
+        for verdict in verdicts.iter().filter(|verdict| verdict.has_table) {
             match self.checked.iter_mut().find(|known| known.map == verdict.map) {
                 Some(known) if known.refusal.is_none() || known.refusal == verdict.refusal => continue,
                 Some(known) => known.refusal.clone_from(&verdict.refusal),

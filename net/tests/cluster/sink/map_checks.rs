@@ -201,7 +201,7 @@ fn a_map_that_cannot_be_written_is_refused_with_the_reason(database: &Database) 
     until("status shows it", || cli(&cluster, 1, "status").1.contains("refuses a table map").then_some(()));
     assert_eq!(run_all(&cluster, "SET sound:1 1; GET c_grouped:1"), "OK 1");
     let client = &mut cluster.connect(1);
-    for (name, why) in reasons {
+    for (name, why) in reasons.into_iter().filter(|(name, _)| *name != "absent") {
         let reply = client.ask(&["SET", &format!("{name}:1"), "2"]);
         assert!(reply.is_error("ERR") && reply.error().contains(why), "{name}: {reply:?}");
     }

@@ -79,6 +79,7 @@ pub(super) struct MapCheck {
 struct Verdict {
     refusal: Option<String>,
     warnings: Vec<String>,
+    has_table: bool,
 }
 
 /// Plans statements for one table.
@@ -92,11 +93,7 @@ struct Prober<'a> {
 
 impl MapCheck {
     pub(super) fn new(maps: &[TableMap]) -> Self {
-        Self {
-            verdicts: vec![None; maps.len()],
-            due_at: vec![clock::now(); maps.len() + 1],
-            own_warning: None,
-        }
+        Self { verdicts: vec![None; maps.len()], due_at: vec![clock::now(); maps.len() + 1], own_warning: None }
     }
 
     /// Checks the maps that are due, and returns all findings. Runs outside a transaction.
@@ -141,8 +138,8 @@ impl MapCheck {
         }
         let mut findings = Findings { maps: Vec::new(), warnings: Vec::from_iter(self.own_warning.clone()) };
         for (map, verdict) in maps.iter().zip(&self.verdicts) {
-            let Some(Verdict { refusal, warnings }) = verdict else { continue };
-            findings.maps.push(MapVerdict { map: map.clone(), refusal: refusal.clone() });
+            let Some(Verdict { refusal, warnings, has_table }) = verdict else { continue };
+            findings.maps.push(MapVerdict { map: map.clone(), refusal: refusal.clone(), has_table: *has_table });
             findings.warnings.extend(warnings.iter().map(|why| format!("{map}: {why}")));
         }
         Ok(findings)
@@ -152,7 +149,7 @@ impl MapCheck {
 impl Prober<'_> {
     async fn judge(&self) -> Result<Verdict, Error> {
         let (map, table) = (&self.map, tables::table(&self.map));
-        let refuse = |why: String| Ok(Verdict { refusal: Some(why), warnings: Vec::new() });
+        let refuse = |why: String| Ok(Verdict { refusal: Some(why), warnings: Vec::new(), has_table: false });
         let read = if self.is_cached { listed(map.columns.iter()) } else { listed(map.key_columns()) };
         if let Some(why) = self.plan(&format!("SELECT {read} FROM {table} WHERE false")).await? {
             return refuse(why);
@@ -204,7 +201,7 @@ impl Prober<'_> {
         }
         let insert_fault = self.plan(&insert).await?.or(required);
         if !self.is_cached || self.columns.is_empty() {
-            return Ok(Verdict { refusal: insert_fault, warnings: Vec::new() });
+            return Ok(Verdict { refusal: insert_fault, warnings: Vec::new(), has_table: true });
         }
         let update = |names: &[&String]| {
             let set: Vec<String> = names.iter().map(|name| format!("{} = NULL", quoted(name))).collect();
@@ -217,10 +214,10 @@ impl Prober<'_> {
             }
         }
         if faults.len() == names.len() {
-            return Ok(Verdict { refusal: faults.into_iter().next(), warnings: Vec::new() });
+            return Ok(Verdict { refusal: faults.into_iter().next(), warnings: Vec::new(), has_table: true });
         }
         faults.extend(insert_fault.map(|why| format!("rows cannot be inserted: {why}")));
-        Ok(Verdict { refusal: None, warnings: faults })
+        Ok(Verdict { refusal: None, warnings: faults, has_table: true })
     }
 
     /// Returns why a statement cannot be planned. The server catches the error, which would otherwise fill its log.
