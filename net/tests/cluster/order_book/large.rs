@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -119,6 +120,25 @@ fn the_archive_survives_kills_of_the_archiver_and_the_leader_and_replays_to_the_
         replay.run(cluster.folder().join("archive"), None).unwrap();
         assert!(replay.digest().unwrap() == expected && replay.state_mut::<Book>().is_some());
     }
+}
+
+#[test]
+fn a_leased_stream_is_archived_without_being_trimmed() {
+    let cluster = start_exchange(&Shape::one());
+    let add = |line: &str| assert!(matches!(ask(&cluster, 1, line), Reply::Bulk(_)), "{line}");
+    ["XADD {ACME}:journal 1-0 n 1", "XADD {ACME}:journal 2-0 n 2"].into_iter().for_each(add);
+    assert!(!matches!(ask(&cluster, 1, "LEASE.GRANT ACME handler PX 600000"), Reply::Error(_)));
+    let once = format!("archive {{ACME}}:journal once --trim --once --connect {}", cluster.resp(1));
+    assert_machine(&cluster, &once, 1, "LEASEREQUIRED");
+
+    let mut command = Command::new(program());
+    command.args(["machine", "archive", "{ACME}:journal", "archive", "--trim", "--connect", &cluster.resp(1)]);
+    let command = command.current_dir(cluster.folder()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut archiver = Archiver(command.spawn().expect("it was built"));
+    let warning = BufReader::new(archiver.0.stderr.take().unwrap()).lines().next().unwrap().unwrap();
+    assert!(warning.contains("archived, but not trimmed"), "{warning}");
+    assert_eq!(ask(&cluster, 1, "XLEN {ACME}:journal"), Reply::Int(2));
+    assert!(segment(&cluster).exists() && archiver.0.try_wait().unwrap().is_none());
 }
 
 #[test]

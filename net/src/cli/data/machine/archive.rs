@@ -27,6 +27,7 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// A node that is silent for longer is left for another.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const LEASED: &str = "LEASEREQUIRED";
 const ABSENT: &str = "the stream no longer exists, so entries after the archive's last one may be lost";
 
 #[derive(Debug, clap::Args)]
@@ -54,6 +55,7 @@ pub(super) fn run(options: &Options) -> Result<String, Failure> {
     let start = archiver.durable().map_or("from its oldest entry".to_owned(), |id| format!("after {id}-0"));
     write_output(&format!("archiving {} {start}", escaped(&options.stream)))?;
     let (mut committed_at, mut trimmed, mut outage) = (Instant::now(), None, Outage::default());
+    let mut has_reported_lease = false;
     loop {
         let mut progress = source.fetch(&mut archiver);
         let goes_on =
@@ -66,7 +68,15 @@ pub(super) fn run(options: &Options) -> Result<String, Failure> {
         // A stream that does not continue the archive has other entries under the same ids.
         let may_trim = options.trim && matches!(progress, Ok(Progress::More | Progress::End));
         if let Some(id) = archiver.durable().filter(|id| may_trim && trimmed != Some(*id)) {
-            progress = source.ask(&[b"XTRIM", stream, b"MINID", format!("{id}-0").as_bytes()]).and(progress);
+            match source.ask(&[b"XTRIM", stream, b"MINID", format!("{id}-0").as_bytes()]) {
+                // The archive matters more than the trim, which is tried again after the next batch.
+                Err(error) if is_refused_with(&error, &[LEASED]) && !options.once => {
+                    if !std::mem::replace(&mut has_reported_lease, true) {
+                        eprintln!("quorate: {error}; the stream is archived, but not trimmed while the lease is held");
+                    }
+                }
+                reply => progress = reply.and(progress),
+            }
             trimmed = progress.is_ok().then_some(id);
         }
         match progress {
@@ -197,8 +207,11 @@ impl<'a> Source<'a> {
 }
 
 fn is_transient(error: &AskError) -> bool {
-    const LASTING: [&str; 5] = ["ERR", "WRONGTYPE", "NOPERM", "NOAUTH", "WRONGPASS"];
-    !matches!(error, AskError::Refused { text, .. } if LASTING.contains(&text.split(' ').next().unwrap_or_default()))
+    !is_refused_with(error, &["ERR", "WRONGTYPE", "NOPERM", "NOAUTH", "WRONGPASS", LEASED])
+}
+
+fn is_refused_with(error: &AskError, codes: &[&str]) -> bool {
+    matches!(error, AskError::Refused { text, .. } if codes.contains(&text.split(' ').next().unwrap_or_default()))
 }
 
 /// Replaces `fields` with those of an entry, and returns its id.
