@@ -9,7 +9,7 @@
 //! ```
 //!
 //! # Source
-//! `docs/replication.md`, "The length of a read lease".
+//! `docs/replication-timing.md`, "The length of a read lease".
 
 use core::time::Duration;
 

@@ -19,7 +19,7 @@
 //! it may hold an instance without maps, of any size, or have an allowance for a slot that outruns the copy. Peers get a long one in pieces.
 //!
 //! # Source
-//! `docs/replication.md`, "Snapshots".
+//! `docs/snapshots.md`.
 
 mod allowance;
 mod pieces;

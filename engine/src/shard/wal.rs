@@ -9,7 +9,7 @@
 //! records of the same log. A clean stop in memory mode writes a log that has only a checkpoint.
 //!
 //! # Source
-//! `docs/replication.md`, "The write-ahead log".
+//! `docs/storage.md`, "The write-ahead log".
 
 pub mod backup;
 mod recorder;

@@ -6,7 +6,7 @@
 //! If the node has run without its log meanwhile, and groups are lost for that, the log is accepted as a learner's copy.
 //!
 //! # Source
-//! `docs/replication.md`, "Resuming".
+//! `docs/storage.md`, "Resuming".
 
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@
 //! A pause ends before the leader's timeout. The transfer then continues beside the replica, which a quorum may need.
 //!
 //! # Source
-//! `docs/replication.md`, "Making room for a snapshot".
+//! `docs/snapshots.md`, "Making room for a snapshot".
 
 use super::{Follower, Install};
 use crate::base::feature::FeatureVersion;

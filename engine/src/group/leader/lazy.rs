@@ -5,7 +5,7 @@
 //! A follower's held entries are at most [`HELD_LEN_MAX`], and fit [`HELD_BYTES_MAX`] and its window.
 //!
 //! # Source
-//! `docs/replication.md`, "Lazy followers".
+//! `docs/replication-timing.md`, "Lazy followers".
 
 use super::Status;
 use crate::base::ids::{LogIndex, NodeId};

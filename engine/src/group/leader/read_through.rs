@@ -23,7 +23,7 @@
 //! [`ASKS_MAX`] that its host has not taken. Pins count against the memory limit.
 //!
 //! # Source
-//! `docs/replication.md`, "Read-through".
+//! `docs/read-through.md`.
 
 mod copies;
 mod corrections;

@@ -1,7 +1,7 @@
 //! The leader's sends: entries and probes at the end of a turn, and the steps of [copies](crate::group::replication::pace).
 //!
 //! # Source
-//! `docs/replication.md`, "Leaders" and "Snapshots".
+//! `docs/replication.md`, "Leaders", and `docs/snapshots.md`.
 
 use core::convert::Infallible;
 

@@ -1,7 +1,7 @@
 //! Backups. That of a group is a log with one checkpoint, which its leader gives out page by page.
 //!
 //! # Source
-//! `docs/replication.md`, "Backups".
+//! `docs/storage.md`, "Backups".
 
 use super::{Disk, Recovery, WalError};
 use crate::base::slots::SlotRange;

@@ -4,7 +4,7 @@
 //! zeros too. Then the checksum decides: it shows whether a single bit is wrong.
 //!
 //! # Source
-//! `docs/replication.md`, "The end of a log".
+//! `docs/storage.md`, "The end of a log".
 
 /// A power cut keeps or loses each sector as a whole.
 pub(crate) const SECTOR_BYTES: usize = 512;
