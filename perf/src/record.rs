@@ -115,8 +115,9 @@ impl Record {
                 publish()?;
             }
         }
-        let written = if self.only.is_empty() { &partial } else { &self.results };
-        ensure!(failed.is_empty(), "{} lacks the benchmarks that failed: {}", written.display(), failed.join(", "));
+        let (written, state) =
+            if self.only.is_empty() { (&partial, "lacks") } else { (&self.results, "has no new results of") };
+        ensure!(failed.is_empty(), "{} {state} the benchmarks that failed: {}", written.display(), failed.join(", "));
         if self.only.is_empty() { publish() } else { Ok(()) }
     }
 

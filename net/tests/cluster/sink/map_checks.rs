@@ -206,7 +206,7 @@ fn a_map_that_cannot_be_written_is_refused_with_the_reason(database: &Database) 
         assert!(reply.is_error("ERR") && reply.error().contains(why), "{name}: {reply:?}");
     }
     let writes = "DEL c_grouped:1; MULTI; SET secured:1 2; EXEC";
-    assert_eq!(run_all(&cluster, writes), "-ERR OK -ERR");
+    assert_eq!(transactions::run(client, writes), "-ERR OK -ERR");
     let script = client.ask(&["EVAL", "return redis.call('SET', KEYS[1], 2)", "1", "secured:1"]);
     assert!(script.error().contains("cannot store"), "{script:?}");
     assert_eq!(run_all(&cluster, "GET secured:1; CACHE.EVICT c_grouped:1; GET c_grouped:1"), "nil 1 1");

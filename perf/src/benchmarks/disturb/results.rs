@@ -165,7 +165,7 @@ impl Results {
             quiet?.map(|series| format!("{} at p50 and {} at p99", series.cell(P50), series.cell(P99)));
         let disturbed = [expiry?, load?, backup?, rejoin?];
         let [our_tails, their_tails] = [0, 1].map(|system| {
-            let [expiry, load, backup, rejoin] = disturbed.map(|series| series[system].cell(P99));
+            let [expiry, load, backup, rejoin] = disturbed.map(|series| series[system].tail());
             format!("{expiry}, {load}, {backup} and {rejoin}")
         });
         Some(format!(
