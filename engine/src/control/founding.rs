@@ -15,7 +15,7 @@ pub struct Founding {
 }
 
 impl Founding {
-    /// Returns that of the cluster whose core has this configuration.
+    /// Returns the founding of the cluster whose core has this configuration.
     #[must_use]
     pub fn of(era: &Era) -> Self {
         Self { era: era.number, stores: era.stores.values().copied().collect() }

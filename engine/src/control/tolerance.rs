@@ -60,7 +60,7 @@ impl Tolerance {
         Self { core, groups, remedies }
     }
 
-    /// Returns that of a node which reaches no majority of the core.
+    /// Returns the tolerance of a node which reaches no majority of the core.
     #[must_use]
     pub fn without_core() -> Self {
         Self { core: 0, groups: 0, remedies: vec!["start or reconnect a majority of the core nodes".to_owned()] }

@@ -60,7 +60,7 @@ struct Keys {
 }
 
 impl Keys {
-    /// Returns those of an entry, if it is still in the log. Returns `None` for a retry that was answered at another entry.
+    /// Returns the keys of an entry, if it is still in the log. Returns `None` for a retry that was answered at another entry.
     fn logged(&self, engine: &Engine, at: Position, answer: &[u8]) -> Option<Self> {
         let mut keys = None;
         let read = engine.read_log(at.group, at.id.index, |entry| {

@@ -24,7 +24,7 @@ pub struct Relays {
 }
 
 impl Relays {
-    /// Returns those of the node `own`.
+    /// Returns the relays of the node `own`.
     #[must_use]
     pub fn new(own: NodeId, topology: &Arc<Topology>) -> Self {
         let cut = topology.nodes().filter(|node| topology.is_cut(own, *node)).collect();

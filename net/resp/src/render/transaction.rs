@@ -23,7 +23,7 @@ pub enum QueuedReply {
 }
 
 impl QueuedReply {
-    /// Returns that of a planned command.
+    /// Returns the queued reply of a planned command.
     pub fn of(command: &Command<'_>, shape: Shape, parts: &Parts) -> Self {
         match parts.database.and_then(|database| Names::of(database, command)) {
             Some(names) => Self::Named(shape, parts.pattern().into(), names),

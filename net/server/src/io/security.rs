@@ -114,7 +114,7 @@ impl Security {
         }
     }
 
-    /// Returns that of a node which is about to join, and may know its id.
+    /// Returns the security settings of a node which is about to join, and may know its id.
     pub(crate) fn for_node(self, node: Option<NodeId>) -> Self {
         Self { node: node.unwrap_or(self.node), ..self }
     }
