@@ -169,7 +169,8 @@ impl Exchange {
     /// Has orders expire at one time, beside `SET`s in the book's slot. Also returns the leader's processor time meanwhile.
     pub(super) fn close(&mut self, count: u32) -> Result<(Window, Duration)> {
         let of_bursts = (self.best_rate, self.order_ns);
-        let close = Instant::now() + Duration::from_secs_f64(1.0 + 2.0 * f64::from(count) / self.best_rate);
+        // The best rate is far above the usual one on a host that steals time.
+        let close = Instant::now() + Duration::from_secs_f64(2.0 + 4.0 * f64::from(count) / self.best_rate);
         self.send(count, |number| {
             orders::expiring(number, close.saturating_duration_since(Instant::now()).as_millis())
         })?;
