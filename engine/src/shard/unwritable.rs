@@ -12,10 +12,12 @@ use crate::machine::read_through::{changes_only_copy, expires_at_once};
 pub struct Unwritable(Vec<(Wanted, String)>);
 
 impl Unwritable {
+    /// How the error begins.
+    pub const ERROR: &str = "ERR this attempt had no effect, because the database cannot store this key";
+
     /// Adds keys, and says why the database cannot store them.
     pub fn add(&mut self, keys: Wanted, why: &str) {
-        self.0
-            .push((keys, format!("ERR this attempt had no effect, because the database cannot store this key: {why}")));
+        self.0.push((keys, format!("{}: {why}", Self::ERROR)));
     }
 
     #[inline]

@@ -210,6 +210,7 @@ pub(crate) fn start(
     };
     #[cfg(not(quorate_no_postgres))]
     let tables: Vec<_> = tables.into_iter().filter(|map| !map.is_within(facts.settings.read_only())).collect();
+    let refused_maps = RefusedMaps::new(settings.tables.clone());
     scheduler::spawn("sink", move || {
         let _guard = shared.panic_guard();
         // A read-through key can be evicted only once it is written, so clients may be waiting for this thread.
@@ -225,7 +226,7 @@ pub(crate) fn start(
             is_open: false,
             claimed: FlatSet::new(),
             verify_at: None,
-            refused_maps: RefusedMaps::default(),
+            refused_maps,
         };
         match address {
             #[cfg(not(quorate_no_postgres))]

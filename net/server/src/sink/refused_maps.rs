@@ -10,13 +10,19 @@ use crate::config::table_map::TableMap;
 use crate::context::sink_queue::MapVerdict;
 
 /// It outlives the connections to the database.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct RefusedMaps {
+    /// All maps, in the order of the configuration.
+    maps: Vec<TableMap>,
     /// Each map that has been checked, with the reason for as long as it has always been refused.
     checked: Vec<MapVerdict>,
 }
 
 impl RefusedMaps {
+    pub(super) fn new(maps: Vec<TableMap>) -> Self {
+        Self { maps, checked: Vec::new() }
+    }
+
     /// Takes the latest verdicts, and returns the keys to refuse if those have changed.
     pub(super) fn update(&mut self, verdicts: &[MapVerdict]) -> Option<Unwritable> {
         let mut has_changed = false;
@@ -32,14 +38,18 @@ impl RefusedMaps {
             let mut unwritable = Unwritable::default();
             for verdict in &self.checked {
                 if let Some(why) = verdict.describe_refusal() {
-                    unwritable.add(keys_of(verdict.map.clone()), &why);
+                    unwritable.add(self.keys_of(verdict.map.clone()), &why);
                 }
             }
             unwritable
         })
     }
-}
 
-fn keys_of(map: TableMap) -> Wanted {
-    Wanted::new(move |key| str::from_utf8(key).is_ok_and(|key| map.matches(key)))
+    /// Returns the keys whose first map this is. A read-through key has no row in the table of a later one.
+    fn keys_of(&self, map: TableMap) -> Wanted {
+        let maps = self.maps.clone();
+        Wanted::new(move |key| {
+            str::from_utf8(key).is_ok_and(|key| maps.iter().find(|it| it.matches(key)) == Some(&map))
+        })
+    }
 }

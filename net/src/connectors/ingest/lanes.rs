@@ -13,6 +13,7 @@ use quorate_engine::ids::Slot;
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::{floor, source};
+use quorate_engine::serving::Unwritable;
 use quorate_engine::time::Instant;
 
 use super::{RETRY_PAUSE, marks};
@@ -46,7 +47,7 @@ pub(crate) struct Job<T> {
     pub(crate) is_repeatable: bool,
 }
 
-/// What becomes of a write to a key that is leased, or that the user may not write.
+/// What becomes of a write to a key that is leased, that the user may not write, or whose table map is refused.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WhenDenied {
     Wait,
@@ -213,8 +214,10 @@ impl<T> Job<T> {
             Outcome::Refused(refused) => match refused.code {
                 // No message depends on it.
                 _ if self.is_floor() => Ok(Verdict::Refused(refused.text.to_owned())),
-                // The message is kept until the user is given the right.
-                _ if refused.text.starts_with("NOPERM") && waits => retry(refused.text.to_owned()),
+                // The message is kept until the user is given the right, or the table is repaired.
+                _ if waits && ["NOPERM", Unwritable::ERROR].iter().any(|start| refused.text.starts_with(start)) => {
+                    retry(refused.text.to_owned())
+                }
                 _ if ["NOPERM", "SINKREFUSED"].iter().any(|code| refused.text.starts_with(code)) => {
                     Ok(Verdict::Refused(refused.text.to_owned()))
                 }

@@ -83,7 +83,7 @@ impl Server {
 }
 
 /// A running `quorate ingest`. Dropping it kills it.
-pub(super) struct Ingest {
+pub(crate) struct Ingest {
     process: Process,
     lines: mpsc::Receiver<String>,
     output: String,
@@ -91,7 +91,7 @@ pub(super) struct Ingest {
 
 impl Ingest {
     /// Sets the key in field `k` to field `n`.
-    pub(super) fn start(cluster: &Cluster, arguments: &str) -> Self {
+    pub(crate) fn start(cluster: &Cluster, arguments: &str) -> Self {
         Self::start_with(cluster, arguments, &[])
     }
 
@@ -116,22 +116,22 @@ impl Ingest {
         Self { process: Process(command.spawn().expect("it is built")), lines, output: String::new() }
     }
 
-    pub(super) fn write(&mut self, bytes: impl AsRef<[u8]>) {
+    pub(crate) fn write(&mut self, bytes: impl AsRef<[u8]>) {
         self.process.0.stdin.as_mut().expect("it is open").write_all(bytes.as_ref()).expect("it reads");
     }
 
     /// Writes to standard input and closes it.
-    pub(super) fn input(mut self, bytes: impl AsRef<[u8]>) -> Self {
+    pub(crate) fn input(mut self, bytes: impl AsRef<[u8]>) -> Self {
         self.write(bytes);
         self.process.0.stdin = None;
         self
     }
 
-    pub(super) fn wait_for_output(&mut self, text: &str) {
+    pub(crate) fn wait_for_output(&mut self, text: &str) {
         self.wait_for(text, |output| output.contains(text));
     }
 
-    pub(super) fn wait_for_key(&mut self, cluster: &Cluster, key: &str, value: u64) {
+    pub(crate) fn wait_for_key(&mut self, cluster: &Cluster, key: &str, value: u64) {
         self.wait_for(&format!("{key} is {value}"), |_| super::get(cluster, key) == Some(value));
     }
 
@@ -153,7 +153,7 @@ impl Ingest {
 
     /// Asserts the exit code and parts of the output, and returns the output.
     #[track_caller]
-    pub(super) fn exits(self, code: i32, texts: &[&str]) -> String {
+    pub(crate) fn exits(self, code: i32, texts: &[&str]) -> String {
         let (found, output) = self.end();
         assert!(found == Some(code) && texts.iter().all(|text| output.contains(text)), "exit code {found:?}");
         output

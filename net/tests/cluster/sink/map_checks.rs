@@ -1,6 +1,7 @@
 //! A map works with the tables, roles and publications that people have, or the node says at its start why not.
 
 use super::*;
+use crate::ingest::processes::Ingest;
 use crate::operator::{cli, wait_for_log};
 use crate::transactions;
 
@@ -15,6 +16,8 @@ fn a_map_works_or_is_reported_at_the_start() {
         generated_columns_are_left_to_the_database,
         a_table_may_have_the_name_of_a_type,
         a_map_that_cannot_be_written_is_refused_with_the_reason,
+        ingest_keeps_a_message_until_its_map_is_repaired,
+        a_key_is_not_refused_for_a_later_map,
         an_unlogged_table_is_warned_of,
         all_tables_may_be_published,
     ]);
@@ -223,6 +226,31 @@ fn a_map_that_cannot_be_written_is_refused_with_the_reason(database: &Database) 
     wait_for_state(&cluster, "1 set aside");
     database.ask("GRANT INSERT ON sound TO writer");
     assert_eq!(client.receive(), Reply::ok());
+}
+
+fn ingest_keeps_a_message_until_its_map_is_repaired(database: &Database) {
+    database.ask("CREATE TABLE m (id integer PRIMARY KEY, v integer, other integer NOT NULL)");
+    let cluster = start_with(&database.address(), &["m(id, v)"]);
+    wait_for_state(&cluster, "refuses the map m");
+    let mut ingest = Ingest::start(&cluster, "- --sequence n --source lines");
+    ingest.write("{\"k\": \"unmapped\", \"n\": 1}\n");
+    ingest.wait_for_key(&cluster, "unmapped", 1);
+    ingest.write("{\"k\": \"m:1\", \"n\": 2}\n");
+    ingest.wait_for_output("other is NOT NULL");
+    database.ask("ALTER TABLE m DROP other");
+    ingest.input("").exits(0, &["messages processed: 2", "errors: 0"]);
+    assert_eq!(database.ask("TABLE m"), [["1", "2"]]);
+}
+
+fn a_key_is_not_refused_for_a_later_map(database: &Database) {
+    database.ask("CREATE TABLE vips (id text PRIMARY KEY, v text); CREATE MATERIALIZED VIEW users AS TABLE vips");
+    let maps = "['user:vip:<id> -> vips(id, v)', 'user:<id> -> users(id, v)']";
+    let shape = alone(&database.address()).set("sink", "tables", maps).set("sink", "read_through", "['user:*']");
+    let cluster = Cluster::start(&shape);
+    wait_for_reply(&mut cluster.connect(1), "SET ready 1", &Reply::ok());
+    wait_for_state(&cluster, "refuses the map user:<id>");
+    assert_eq!(run_all(&cluster, "SET user:vip:1 a ACK SINK; SET user:1 b"), "OK -ERR");
+    assert_eq!(database.ask("TABLE vips"), [["1", "a"]]);
 }
 
 fn an_unlogged_table_is_warned_of(database: &Database) {
