@@ -94,7 +94,9 @@ impl Record {
         let commands = commands.collect::<Result<Vec<_>>>()?;
         let mut results = self.begin(harness)?;
 
-        let (partial, mut failed) = (self.results.with_extension("partial"), Vec::new());
+        // A run with `--only` keeps the file that a failed main run has left.
+        let partial = self.results.with_extension(if self.only.is_empty() { "partial" } else { "tmp" });
+        let mut failed = Vec::new();
         let publish =
             || fs::rename(&partial, &self.results).with_context(|| format!("cannot write {}", self.results.display()));
         for (name, words, arguments) in commands {
