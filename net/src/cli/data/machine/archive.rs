@@ -72,7 +72,7 @@ pub(super) fn run(options: &Options) -> Result<String, Failure> {
                 // The archive matters more than the trim, which is tried again after the next batch.
                 Err(error) if is_refused_with(&error, &[LEASED]) && !options.once => {
                     if !std::mem::replace(&mut has_reported_lease, true) {
-                        eprintln!("quorate: {error}; the stream is archived, but not trimmed while the lease is held");
+                        eprintln!("quorate: {error}; the stream is archived, but not trimmed until that changes");
                     }
                 }
                 reply => progress = reply.and(progress),
