@@ -11,6 +11,7 @@
 //! ```
 
 mod directory;
+mod read_ahead;
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Write};
@@ -77,7 +78,7 @@ impl Replay {
     /// Runs the records that follow its state, through the time `until`, and compares each reply, event and message. Returns how many
     /// it has run since it was opened. `journal` is the directory of `machine archive`, or the file of `machine journal`.
     ///
-    /// It holds only the state and one batch of records in memory. Call it again to go on to a later time.
+    /// It holds only the state and a few batches of records in memory, which a second thread reads ahead. Call it again to go on to a later time.
     ///
     /// # Errors
     /// An output differs, the journal has a gap or is damaged, or this program lacks a version.
@@ -131,15 +132,10 @@ impl Replay {
     }
 
     fn run_archive(&mut self, mut directory: Directory) -> Result<(), Error> {
-        let (count_before, mut ended) = (self.0.progress().0, None);
-        let first = directory.run(|disk| {
-            archive::read(disk, &mut |id, fields| match self.0.run_entry(id, fields) {
-                Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
-                result => {
-                    ended = Some(result.map(drop));
-                    ControlFlow::Break(())
-                }
-            })
+        let count_before = self.0.progress().0;
+        let (ended, first) = read_ahead::read(&mut directory, |id, fields| match self.0.run_entry(id, fields) {
+            Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
+            result => ControlFlow::Break(result.map(drop)),
         })?;
         match ended.unwrap_or_else(|| self.0.finish()) {
             Err(ReplayError::Gap(..)) if first > 0 && self.0.progress().0 == count_before => {
