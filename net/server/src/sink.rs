@@ -210,7 +210,7 @@ pub(crate) fn start(
     };
     #[cfg(not(quorate_no_postgres))]
     let tables: Vec<_> = tables.into_iter().filter(|map| !map.is_within(facts.settings.read_only())).collect();
-    let refused_maps = RefusedMaps::new(settings.tables.clone());
+    let refused_maps = RefusedMaps::new(settings.tables.clone(), facts.settings.read_through().to_vec());
     scheduler::spawn("sink", move || {
         let _guard = shared.panic_guard();
         // A read-through key can be evicted only once it is written, so clients may be waiting for this thread.

@@ -5,6 +5,7 @@
 
 use quorate_engine::serving::Unwritable;
 use quorate_engine::sink::Wanted;
+use quorate_resp::glob;
 
 use crate::config::table_map::TableMap;
 use crate::context::sink_queue::MapVerdict;
@@ -14,13 +15,14 @@ use crate::context::sink_queue::MapVerdict;
 pub(super) struct RefusedMaps {
     /// All maps, in the order of the configuration.
     maps: Vec<TableMap>,
+    read_through: Vec<String>,
     /// Each map that has been checked, with the reason for as long as it has always been refused.
     checked: Vec<MapVerdict>,
 }
 
 impl RefusedMaps {
-    pub(super) fn new(maps: Vec<TableMap>) -> Self {
-        Self { maps, checked: Vec::new() }
+    pub(super) fn new(maps: Vec<TableMap>, read_through: Vec<String>) -> Self {
+        Self { maps, read_through, checked: Vec::new() }
     }
 
     /// Takes the latest verdicts, and returns the keys to refuse if those have changed.
@@ -45,11 +47,13 @@ impl RefusedMaps {
         })
     }
 
-    /// Returns the keys whose first map this is. A read-through key has no row in the table of a later one.
+    /// Returns the keys that have a row in the map's table. A read-through key has one only in that of its first map.
     fn keys_of(&self, map: TableMap) -> Wanted {
-        let maps = self.maps.clone();
-        Wanted::new(move |key| {
-            str::from_utf8(key).is_ok_and(|key| maps.iter().find(|it| it.matches(key)) == Some(&map))
-        })
+        let earlier = Vec::from_iter(self.maps.iter().take_while(|it| **it != map).cloned());
+        let read_through = self.read_through.clone();
+        let is_elsewhere = move |key: &str| {
+            earlier.iter().any(|it| it.matches(key)) && glob::matches_any(&read_through, key.as_bytes())
+        };
+        Wanted::new(move |key| str::from_utf8(key).is_ok_and(|key| map.matches(key) && !is_elsewhere(key)))
     }
 }

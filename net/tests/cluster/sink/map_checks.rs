@@ -17,7 +17,7 @@ fn a_map_works_or_is_reported_at_the_start() {
         a_table_may_have_the_name_of_a_type,
         a_map_that_cannot_be_written_is_refused_with_the_reason,
         ingest_keeps_a_message_until_its_map_is_repaired,
-        a_key_is_not_refused_for_a_later_map,
+        a_later_map_refuses_only_mirrored_keys,
         an_unlogged_table_is_warned_of,
         all_tables_may_be_published,
     ]);
@@ -242,14 +242,18 @@ fn ingest_keeps_a_message_until_its_map_is_repaired(database: &Database) {
     assert_eq!(database.ask("TABLE m"), [["1", "2"]]);
 }
 
-fn a_key_is_not_refused_for_a_later_map(database: &Database) {
-    database.ask("CREATE TABLE vips (id text PRIMARY KEY, v text); CREATE MATERIALIZED VIEW users AS TABLE vips");
-    let maps = "['user:vip:<id> -> vips(id, v)', 'user:<id> -> users(id, v)']";
+fn a_later_map_refuses_only_mirrored_keys(database: &Database) {
+    database.ask(
+        "CREATE TABLE vips (id text PRIMARY KEY, v text); CREATE MATERIALIZED VIEW users AS TABLE vips;
+        CREATE TABLE good (LIKE vips INCLUDING ALL); CREATE TABLE bad (LIKE vips INCLUDING ALL, other text NOT NULL)",
+    );
+    let maps = "['user:vip:<id> -> vips(id, v)', 'user:<id> -> users(id, v)', 'm:<id> -> good(id, v)', 'm:<id> -> bad(id, v)']";
     let shape = alone(&database.address()).set("sink", "tables", maps).set("sink", "read_through", "['user:*']");
     let cluster = Cluster::start(&shape);
     wait_for_reply(&mut cluster.connect(1), "SET ready 1", &Reply::ok());
     wait_for_state(&cluster, "refuses the map user:<id>");
-    assert_eq!(run_all(&cluster, "SET user:vip:1 a ACK SINK; SET user:1 b"), "OK -ERR");
+    wait_for_state(&cluster, "refuses the map m:<id>");
+    assert_eq!(run_all(&cluster, "SET user:vip:1 a ACK SINK; SET user:1 b; SET m:1 c"), "OK -ERR -ERR");
     assert_eq!(database.ask("TABLE vips"), [["1", "a"]]);
 }
 
