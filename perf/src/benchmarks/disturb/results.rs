@@ -163,18 +163,17 @@ impl Results {
         let [quiet, expiry, load, backup, rejoin] = ["quiet", "expiry", "load", "backup", "rejoin"].map(named);
         let [ours, theirs] =
             quiet?.map(|series| format!("{} at p50 and {} at p99", series.cell(P50), series.cell(P99)));
-        let disturbed = [expiry?, load?, backup?, rejoin?];
-        let [our_tails, their_tails] = [0, 1].map(|system| {
-            let [expiry, load, backup, rejoin] = disturbed.map(|series| series[system].tail());
-            format!("{expiry}, {load}, {backup} and {rejoin}")
-        });
+        let [expiry, load, backup, rejoin] = [expiry?, load?, backup?, rejoin?]
+            .map(|[ours, theirs]| format!("{} (Valkey: {})", ours.cell(P99), theirs.cell(P99)));
         Some(format!(
             include_str!("recommended.md"),
             rate = self.rate,
             ours = ours,
             theirs = theirs,
-            our_tails = our_tails,
-            their_tails = their_tails,
+            expiry = expiry,
+            load = load,
+            backup = backup,
+            rejoin = rejoin,
             valkey = self.valkey(),
             seconds = self.seconds,
             rounds = self.run.rounds,
