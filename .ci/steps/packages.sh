@@ -39,6 +39,6 @@ packages() {
         python3 -m venv --clear "$builds/venv"
         "$builds/venv/bin/pip" install -q --disable-pip-version-check 'redis>=6' limits==5.8.0 redlock-py==1.0.8
     fi
-    [ -d "$builds/node/node_modules/bullmq" ] || npm install --silent --no-audit --no-fund --prefix "$builds/node" ioredis@5 \
-        bullmq@6.9.0 redlock@5.0.0-beta.2 socket.io@4.8.4 socket.io-client@4.8.4 @socket.io/redis-adapter@8.3.0
+    [ -d "$builds/node/node_modules/bullmq" ] || npm install --silent --no-audit --no-fund --prefix "$builds/node" ioredis@6 \
+        bullmq@6.9.14 redlock@5.0.0-beta.2 socket.io@4.8.4 socket.io-client@4.8.4 @socket.io/redis-adapter@8.3.0
 }

@@ -134,7 +134,7 @@ impl Machine for Book {
     }
 
     fn snapshot(&self, _version: u32, out: &mut Vec<u8>) {
-        *out = postcard::to_allocvec(self).expect("plain data");
+        *out = postcard::to_vec(self).expect("plain data");
     }
 
     fn restore(_version: u32, snapshot: &[u8]) -> Result<Self, RestoreError> {

@@ -341,7 +341,7 @@ impl Balancer {
             let step = match step.replica.is_some_and(is_copying) {
                 true if are_leaders_settled => step,
                 true => Move { leader: None, ..step },
-                false => Some(step).filter(|_| are_leaders_settled && is_ready)?,
+                false => (are_leaders_settled && is_ready).then_some(step)?,
             };
             let is_begun = pace.try_begin(&step, &mut room);
             let reason = || match step.leader.filter(|_| is_promotion) {

@@ -69,7 +69,7 @@ impl Location {
     /// Returns the operation by which a node announces it.
     #[must_use]
     pub fn operation(&self) -> Operation {
-        let value = postcard::to_allocvec(self).expect("plain data");
+        let value = postcard::to_vec(self).expect("plain data");
         Operation::Set { key: LOCATION_KEY.to_owned(), value, version: None }
     }
 

@@ -81,7 +81,7 @@ impl VoterChange {
     /// Returns the operation that requests it.
     #[must_use]
     pub fn operation(&self) -> Operation {
-        let value = postcard::to_allocvec(self).expect("plain data");
+        let value = postcard::to_vec(self).expect("plain data");
         Operation::Set { key: VOTERS_KEY.to_owned(), value, version: None }
     }
 

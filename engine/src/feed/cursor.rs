@@ -109,7 +109,7 @@ impl Cursor {
         let removed: Vec<&GroupId> =
             base.positions.keys().filter(|group| !self.positions.contains_key(group)).collect();
         let changed = Self { turn: self.turn, snapshot: self.snapshot.clone(), positions };
-        postcard::to_allocvec(&(changed, removed)).expect("a vector has room")
+        postcard::to_vec(&(changed, removed)).expect("a vector has room")
     }
 
     /// Returns the cursor that has this difference from it.
@@ -125,7 +125,8 @@ impl Cursor {
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut bytes = postcard::to_extend(self, vec![VERSION]).expect("a vector has room");
+        let mut bytes = vec![VERSION];
+        postcard::to_extend(self, &mut bytes).expect("a vector has room");
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
         f.write_str(&URL_SAFE_NO_PAD.encode(bytes))
     }

@@ -67,7 +67,7 @@ impl Query {
     /// Encodes it for another CPU or node.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("a vector has room")
+        postcard::to_vec(self).expect("a vector has room")
     }
 
     /// Decodes untrusted bytes.
@@ -95,7 +95,7 @@ impl Page {
     /// Encodes it for another CPU or node.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("a vector has room")
+        postcard::to_vec(self).expect("a vector has room")
     }
 
     /// Decodes untrusted bytes.

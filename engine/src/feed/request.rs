@@ -26,7 +26,7 @@ impl Request {
     /// Returns the command, which borrows `buffer`.
     pub fn command<'a>(&self, buffer: &'a mut Vec<u8>) -> Command<'a> {
         buffer.clear();
-        push_item(buffer, &postcard::to_allocvec(self).expect("plain data"));
+        push_item(buffer, &postcard::to_vec(self).expect("plain data"));
         Kind::Feed.command(0, buffer)
     }
 
@@ -53,7 +53,7 @@ impl Batch {
     /// Encodes it for a native client.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(&(&self.next, &self.events, self.has_more)).expect("plain data")
+        postcard::to_vec(&(&self.next, &self.events, self.has_more)).expect("plain data")
     }
 
     /// Decodes untrusted bytes.

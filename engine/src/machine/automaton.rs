@@ -301,8 +301,7 @@ impl Record for Automaton {
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut list = items(bytes);
         let (chart, state, counts) = (list.next()?, list.next()?, list.next()?);
-        let counts: Vec<u32> =
-            counts.chunks_exact(4).map(|count| u32::from_le_bytes([count[0], count[1], count[2], count[3]])).collect();
+        let counts: Vec<u32> = counts.as_chunks().0.iter().map(|count| u32::from_le_bytes(*count)).collect();
         let source = if let Some(shared) = chart.strip_prefix(&Source::SHARED) {
             let ([digest], name) = numbers(shared)?;
             Source::Shared { name: name.into(), digest }

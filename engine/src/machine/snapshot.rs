@@ -101,7 +101,7 @@ impl SnapshotCursor {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let after = self.after.as_ref().map(|(slot, key)| (*slot, key.as_ref().map(Key::as_bytes)));
-        postcard::to_allocvec(&after).expect("plain data")
+        postcard::to_vec(&after).expect("plain data")
     }
 
     /// Returns `None` unless the bytes are a cursor within these slots.

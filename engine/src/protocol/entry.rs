@@ -128,8 +128,8 @@ impl EntryHeader {
     #[must_use]
     pub fn to_bytes(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
-        for (place, word) in bytes.chunks_exact_mut(8).zip(self.to_words()) {
-            place.copy_from_slice(&word.to_le_bytes());
+        for (place, word) in bytes.as_chunks_mut().0.iter_mut().zip(self.to_words()) {
+            *place = word.to_le_bytes();
         }
         bytes
     }

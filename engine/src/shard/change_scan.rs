@@ -195,7 +195,7 @@ pub(super) fn read(
                 && !engine.may_have_changed(group, entry.id().index)
             {
                 // There was no copy, but a client may have cached that the row is missing.
-                let key = Some(command.executed().key).filter(|_| !command.changes_all());
+                let key = (!command.changes_all()).then(|| command.executed().key);
                 let slots = if key.is_some() { slot } else { table.slots_around(group) };
                 report(&Changed { slots, key, at: (group, entry.id()), event: "" });
             } else if engine.has_read_only_keys() {

@@ -278,7 +278,7 @@ impl Evictable {
 impl Message {
     fn send<O, H: Host<O>>(&self, host: &mut H, link: H::Link) {
         let mut value = Vec::new();
-        push_item(&mut value, &postcard::to_allocvec(self).expect("plain data"));
+        push_item(&mut value, &postcard::to_vec(self).expect("plain data"));
         host.send_query(link, &Kind::Eviction.command(0, &value));
     }
 }

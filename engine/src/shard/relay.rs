@@ -109,7 +109,7 @@ impl Message {
     }
 
     fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("plain data")
+        postcard::to_vec(self).expect("plain data")
     }
 
     fn send<O, H: Host<O>>(&self, host: &mut H, link: H::Link) {

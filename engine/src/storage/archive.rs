@@ -146,17 +146,17 @@ impl Archiver {
             _ if id.1 != 0 => return Err(ArchiveError::Gap { last, next: id }),
             Some(_) | None => {}
         }
-        let mut bytes = core::mem::take(&mut self.scratch);
-        if self.pending_bytes() == 0 {
-            bytes = postcard::to_extend(&(FORMAT, Bytes::new(&self.stream), id.0), bytes).expect("plain data");
+        let (is_first, bytes) = (self.pending_bytes() == 0, &mut self.scratch);
+        if is_first {
+            postcard::to_extend(&(FORMAT, Bytes::new(&self.stream), id.0), bytes).expect("plain data");
         }
-        bytes = postcard::to_extend(&fields.len(), bytes).expect("plain data");
+        postcard::to_extend(&fields.len(), bytes).expect("plain data");
         for (name, value) in fields {
-            bytes = postcard::to_extend(&(Bytes::new(name), Bytes::new(value)), bytes).expect("plain data");
+            postcard::to_extend(&(Bytes::new(name), Bytes::new(value)), bytes).expect("plain data");
         }
-        self.batch.extend(&bytes);
+        self.batch.extend(bytes);
         bytes.clear();
-        (self.scratch, self.last) = (bytes, Some((id.0, digest)));
+        self.last = Some((id.0, digest));
         Ok(())
     }
 

@@ -57,9 +57,9 @@ mod tests {
         let tree = (BTreeMap::from(pairs), BTreeSet::from(pairs));
         assert_eq!(format!("{flat:?}"), format!("{tree:?}"));
 
-        let (json, bytes) = (serde_json::to_vec(&tree).unwrap(), postcard::to_allocvec(&tree).unwrap());
+        let (json, bytes) = (serde_json::to_vec(&tree).unwrap(), postcard::to_vec(&tree).unwrap());
         assert_eq!(serde_json::to_vec(&flat).unwrap(), json);
-        assert_eq!(postcard::to_allocvec(&flat).unwrap(), bytes);
+        assert_eq!(postcard::to_vec(&flat).unwrap(), bytes);
         assert_eq!(flat, serde_json::from_slice(&json).unwrap());
         assert_eq!(flat, postcard::from_bytes(&bytes).unwrap());
     }

@@ -79,7 +79,7 @@ pub(super) fn with_message(script: &mut Script<'_>, scene: &Scene, deliver: impl
                 node: NodeId(1 + u16::from(script.byte() % 3)),
                 incarnation: Incarnation(u64::from(script.byte() % 3)),
             };
-            let leader = Some(leader).filter(|_| !script.byte().is_multiple_of(4));
+            let leader = (!script.byte().is_multiple_of(4)).then_some(leader);
             Message::Refused(Refused { promise: epoch(script), leader })
         }
         _ => {

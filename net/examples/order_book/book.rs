@@ -183,9 +183,9 @@ impl Machine for Book {
     }
 
     fn snapshot(&self, version: u32, out: &mut Vec<u8>) {
-        *out = postcard::to_allocvec(self).expect("a book is plain data");
+        *out = postcard::to_vec(self).expect("a book is plain data");
         if version >= 2 {
-            out.extend(postcard::to_allocvec(&self.access).expect("a book is plain data"));
+            out.extend(postcard::to_vec(&self.access).expect("a book is plain data"));
         }
         out.extend((version >= 3).then_some(u8::from(self.is_publishing)));
     }

@@ -90,7 +90,6 @@ pub fn find_full(name: &[u8]) -> Option<&'static CommandSpec> {
 }
 
 /// All commands, without subcommands, family after family.
-#[must_use]
 pub fn commands() -> impl ExactSizeIterator<Item = &'static CommandSpec> + Clone {
     BASE.commands().iter().map(|row| BASE.spec(row))
 }

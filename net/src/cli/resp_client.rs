@@ -136,7 +136,7 @@ impl Reply {
     /// Returns the value of a name in a map; nil if there is none.
     pub(crate) fn field(&self, name: &str) -> &Self {
         let Self::Array(items) = self else { return &Self::Nil };
-        items.chunks_exact(2).find(|pair| pair[0].text() == name).map_or(&Self::Nil, |pair| &pair[1])
+        items.as_chunks::<2>().0.iter().find(|pair| pair[0].text() == name).map_or(&Self::Nil, |pair| &pair[1])
     }
 }
 

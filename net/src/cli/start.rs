@@ -63,6 +63,8 @@ pub(super) fn run_with(machines: Machines, arguments: &Arguments) -> Result<Exit
     raise_file_limit();
     if std::env::var_os("MIMALLOC_ALLOW_THP").is_none() {
         quorate_server::node::manage_huge_pages();
+        // Otherwise it would return memory only in pieces of a whole huge page.
+        mimalloc::option_set_enabled(mimalloc::sys::mi_option_allow_thp, false);
     }
     delay_purging();
     // Before the node, which frees much while it loads its saved data.
@@ -122,11 +124,9 @@ fn stop_on_failure(handle: Handle) -> std::io::Result<()> {
 /// Leaves returning memory to [`purge_memory`]. Otherwise a data thread that frees a block would return all that is due.
 #[expect(unsafe_code, reason = "the allocator has no safe wrapper for this")]
 fn delay_purging() {
-    /// `mi_option_purge_delay` of versions 2 and 3, which the crate does not name.
-    const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
     const DELAY_MS: std::ffi::c_long = 60_000;
     // SAFETY: the option exists, and the node's threads have not started.
-    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, DELAY_MS) };
+    unsafe { mimalloc::sys::mi_option_set_default(mimalloc::sys::mi_option_purge_delay, DELAY_MS) };
 }
 
 fn start_purging(settings: Settings) {
@@ -140,7 +140,6 @@ fn start_purging(settings: Settings) {
 }
 
 /// Returns freed memory to the system, and arranges for the rest to be returned after a crash.
-#[expect(unsafe_code, reason = "the allocator has no safe wrapper for this")]
 fn purge_memory() {
     quorate_server::node::set_purge_thread(std::thread::current());
     #[cfg(target_os = "linux")]
@@ -148,8 +147,7 @@ fn purge_memory() {
     loop {
         #[cfg(target_os = "linux")]
         teardown.poll();
-        // SAFETY: any thread may call it at any time.
-        unsafe { libmimalloc_sys::mi_collect(true) };
+        mimalloc::collect(true);
         std::thread::park_timeout(std::time::Duration::from_secs(1));
     }
 }

@@ -129,7 +129,7 @@ impl Address {
 fn with_port(server: &str) -> Option<String> {
     let split = server.rsplit_once(':').filter(|_| !server.ends_with(']'));
     let (host, port) = split.map_or((server, Some(PORT)), |(host, port)| (host, port.parse().ok()));
-    Some(format!("{host}:{}", port?)).filter(|_| !host.is_empty())
+    port.filter(|_| !host.is_empty()).map(|port| format!("{host}:{port}"))
 }
 
 impl From<KrafkaError> for BrokerError {

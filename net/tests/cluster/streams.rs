@@ -20,7 +20,7 @@ impl Change {
     fn read(change: &Reply) -> Self {
         let Reply::Array(parts) = change else { panic!("{change:?}") };
         let (Reply::Bulk(id), Reply::Array(fields)) = (&parts[0], &parts[1]) else { panic!("{change:?}") };
-        let fields = fields.chunks_exact(2).map(|pair| (text(&pair[0]), text(&pair[1]))).collect();
+        let fields = fields.as_chunks::<2>().0.iter().map(|pair| (text(&pair[0]), text(&pair[1]))).collect();
         Self { id: String::from_utf8_lossy(id).into_owned(), fields }
     }
 

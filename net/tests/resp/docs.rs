@@ -62,7 +62,7 @@ fn bulk(frame: &Resp2) -> &str {
 }
 
 fn pairs(frame: &Resp2) -> Vec<(&str, &Resp2)> {
-    items(frame).chunks_exact(2).map(|pair| (bulk(&pair[0]), &pair[1])).collect()
+    items(frame).as_chunks::<2>().0.iter().map(|pair| (bulk(&pair[0]), &pair[1])).collect()
 }
 
 fn assert_simple(frames: &Resp2) {

@@ -243,7 +243,7 @@ impl State {
 
     /// Moves a part of a group that was split for its load to the node that was chosen for it, and keeps it there.
     fn spread(&mut self, group: GroupId, moved: Transfer, happened: &mut Vec<Event>) {
-        let replica = Some(moved).filter(|_| !self.nodes_of(group).contains(&moved.to));
+        let replica = (!self.nodes_of(group).contains(&moved.to)).then_some(moved);
         let step = Move { group, replica, leader: Some(moved) };
         if moved.from != moved.to && self.check_move(&step).is_ok() {
             let reason = format!("a part of a group that overloaded node {}", moved.from);

@@ -52,7 +52,7 @@ pub fn restore_operations(mut keys: &[(String, Vec<u8>)]) -> Vec<Operation> {
             bytes > PAGE_BYTES
         });
         let (page, rest) = keys.split_at(last.map_or(keys.len(), |last| last + 1));
-        let value = postcard::to_allocvec(&Page { keys: page.to_vec(), is_last: rest.is_empty() }).expect("plain data");
+        let value = postcard::to_vec(&Page { keys: page.to_vec(), is_last: rest.is_empty() }).expect("plain data");
         operations.push(Operation::Set { key: RESTORE_KEY.to_owned(), value, version: None });
         keys = rest;
     }

@@ -54,7 +54,7 @@ impl NextVoters {
     /// Returns the decision that the core's leader proposes.
     #[must_use]
     pub fn decision(&self) -> Decision {
-        let value = postcard::to_allocvec(self).expect("plain data");
+        let value = postcard::to_vec(self).expect("plain data");
         Decision::Set { key: VOTERS_KEY.to_owned(), value, version: None }
     }
 }

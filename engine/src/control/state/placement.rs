@@ -199,8 +199,7 @@ impl State {
                 Move { group, replica: None, leader: Some(Transfer { from: known(group)?.target_leader(), to }) }
             }
             Order::MoveReplica(group, moved) => {
-                let leader =
-                    Some(moved).filter(|_| known(group).is_ok_and(|known| known.target_leader() == moved.from));
+                let leader = known(group).is_ok_and(|known| known.target_leader() == moved.from).then_some(moved);
                 Move { group, replica: Some(moved), leader }
             }
             Order::Unpin(ref groups) => {

@@ -73,7 +73,12 @@ pub(crate) fn push(out: &mut Vec<u8>, through: LogIndex, (index, scope): (LogInd
 #[must_use]
 pub fn is_valid(after: LogIndex, through: LogIndex, bytes: &[u8]) -> bool {
     let is_whole = after <= through && bytes.len().is_multiple_of(ITEM_BYTES);
-    is_whole && bytes.chunks_exact(ITEM_BYTES).all(|item| read(through, item).is_some_and(|(index, _)| index > after))
+    is_whole
+        && bytes
+            .as_chunks::<ITEM_BYTES>()
+            .0
+            .iter()
+            .all(|item| read(through, item).is_some_and(|(index, _)| index > after))
 }
 
 /// Returns the digest of a key.
@@ -84,7 +89,7 @@ pub fn digest_of(key: &[u8]) -> u64 {
 
 /// Returns the items of a valid list, each with its entry.
 pub fn items(through: LogIndex, bytes: &[u8]) -> impl Iterator<Item = (LogIndex, Scope)> {
-    bytes.chunks_exact(ITEM_BYTES).map_while(move |item| read(through, item))
+    bytes.as_chunks::<ITEM_BYTES>().0.iter().map_while(move |item| read(through, item))
 }
 
 fn read(through: LogIndex, item: &[u8]) -> Option<(LogIndex, Scope)> {

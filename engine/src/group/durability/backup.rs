@@ -44,7 +44,7 @@ impl Waiting {
     const TAG: [u8; 5] = [0xFF; 5];
 
     fn encode(leadership: (GroupId, Epoch), since: Instant) -> Vec<u8> {
-        postcard::to_allocvec(&(Self::TAG, Self { leadership, since_ns: since.0 })).expect("plain data")
+        postcard::to_vec(&(Self::TAG, Self { leadership, since_ns: since.0 })).expect("plain data")
     }
 
     /// Returns the time in a waiting cursor of this leadership.
@@ -107,8 +107,8 @@ impl Group {
         }
         let cursor = |keys| Cursor { group, entry: (last.epoch, last.index), keys };
         let encoded = match keys.cursor().filter(|_| !self.replica.state.keys().has_shared()) {
-            Some(keys) => postcard::to_allocvec(&cursor(keys.encode())),
-            None => postcard::to_allocvec(&(cursor(Vec::new()), shared.backups.park(now, (group, self.promise), keys))),
+            Some(keys) => postcard::to_vec(&cursor(keys.encode())),
+            None => postcard::to_vec(&(cursor(Vec::new()), shared.backups.park(now, (group, self.promise), keys))),
         };
         Ok(Some(encoded.expect("plain data")))
     }
@@ -177,6 +177,6 @@ mod tests {
         assert_eq!(Waiting::since(&waiting, (leadership.0, Epoch(3))), None);
         assert!(postcard::take_from_bytes::<Cursor>(&waiting).is_err());
         let page = Cursor { group: leadership.0, entry: (leadership.1, LogIndex(7)), keys: Vec::new() };
-        assert_eq!(Waiting::since(&postcard::to_allocvec(&page).unwrap(), leadership), None);
+        assert_eq!(Waiting::since(&postcard::to_vec(&page).unwrap(), leadership), None);
     }
 }

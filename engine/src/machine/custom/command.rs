@@ -245,7 +245,7 @@ impl<'a> Request<'a> {
             let version = u32::try_from(command.time & !mark).ok()?;
             let (machine, user, input) =
                 user::split_valid(arguments).filter(|(_, user, _)| is_call || user.is_none())?;
-            Some(Versioned { machine, user, version, fires_all: mark != 0, input: Some(input).filter(|_| is_call) })
+            Some(Versioned { machine, user, version, fires_all: mark != 0, input: is_call.then_some(input) })
         };
         Some(match (subcommand, arguments) {
             (CALL, _) => Self::Call(versioned(true)?),

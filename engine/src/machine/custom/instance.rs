@@ -318,10 +318,10 @@ impl Instance {
         let snapshot = if own.is_none() { self.body.rest()? } else { Cow::default() };
         let head = match own {
             _ if self.body.map_count() > 0 => {
-                postcard::to_allocvec(&(version, timers.digest(), inputs, outputs, own, self.body.maps_digest()?))
+                postcard::to_vec(&(version, timers.digest(), inputs, outputs, own, self.body.maps_digest()?))
             }
-            None => postcard::to_allocvec(&(version, timers, inputs, outputs)),
-            Some(own) => postcard::to_allocvec(&(version, timers.digest(), inputs, outputs, own)),
+            None => postcard::to_vec(&(version, timers, inputs, outputs)),
+            Some(own) => postcard::to_vec(&(version, timers.digest(), inputs, outputs, own)),
         };
         let mut head = head.expect("plain data");
         self.extension.encode_audited(&mut head);

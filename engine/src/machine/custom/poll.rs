@@ -230,7 +230,7 @@ impl<'a> Dispute<'a> {
     }
 
     fn encode(&self, motion: Motion<'_>) -> Encoded {
-        Encoded::new([MODULE, POLL], self.key, &postcard::to_allocvec(&(self.since, motion)).expect("plain data"), None)
+        Encoded::new([MODULE, POLL], self.key, &postcard::to_vec(&(self.since, motion)).expect("plain data"), None)
     }
 }
 

@@ -40,8 +40,8 @@ impl<'a> Fields<'a> {
     fn head(&self, key: u128) -> [u8; HEAD_BYTES] {
         let mut head = [0; HEAD_BYTES];
         head[..16].copy_from_slice(&key.to_le_bytes());
-        for (place, number) in head[16..].chunks_exact_mut(8).zip(self.numbers) {
-            place.copy_from_slice(&number.to_le_bytes());
+        for (place, number) in head[16..].as_chunks_mut().0.iter_mut().zip(self.numbers) {
+            *place = number.to_le_bytes();
         }
         head
     }

@@ -32,7 +32,7 @@ pub fn source_of(id: &[u8]) -> Option<(&[u8], u64)> {
     let at = id.iter().rposition(|byte| *byte == b'#')?;
     let (source, digits) = (&id[..at], &id[at + 1..]);
     let is_number = digits.iter().all(u8::is_ascii_digit);
-    Some((source, core::str::from_utf8(digits).ok()?.parse().ok()?)).filter(|_| is_number)
+    is_number.then_some((source, core::str::from_utf8(digits).ok()?.parse().ok()?))
 }
 
 /// Returns the source that has numbered a write, if one has.

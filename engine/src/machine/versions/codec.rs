@@ -12,15 +12,17 @@ use crate::base::slots::{SLOT_COUNT, slot_of};
 const INFALLIBLE: &str = "these types have known lengths and no custom errors";
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, Vec::with_capacity(128)).expect(INFALLIBLE)
+    let mut bytes = Vec::with_capacity(128);
+    encode_into(value, &mut bytes);
+    bytes
 }
 
 pub(super) fn encode_into(value: &impl Serialize, out: &mut Vec<u8>) {
-    *out = postcard::to_extend(value, core::mem::take(out)).expect(INFALLIBLE);
+    postcard::to_extend(value, out).expect(INFALLIBLE);
 }
 
 pub(crate) fn encoded_len(value: &impl Serialize) -> usize {
-    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).expect(INFALLIBLE)
+    postcard::serialized_size(value).expect(INFALLIBLE)
 }
 
 /// Decodes untrusted bytes, all of which must belong to the value.

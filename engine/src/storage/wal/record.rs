@@ -47,7 +47,7 @@ pub(crate) struct Beginning {
 
 impl Head {
     pub(crate) fn encode<T>(&self, out: &mut Vec<u8>, write_body: impl FnOnce(&mut Vec<u8>) -> T) -> T {
-        *out = postcard::to_extend(self, core::mem::take(out)).expect("plain data");
+        postcard::to_extend(self, out).expect("plain data");
         out.extend_from_slice(&[0; 8]);
         let start = out.len();
         let result = write_body(out);

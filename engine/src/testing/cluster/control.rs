@@ -125,7 +125,7 @@ impl Cluster {
                 }
                 Ask::Promote { learner, .. } if !self.keeps_learners && self.record(group).pending().is_none() => {
                     let others = active.members.iter().copied().filter(|member| member.node != learner.node);
-                    let promoted = Some(Member::from(learner)).filter(|_| !ask.is_demotion(*caller));
+                    let promoted = (!ask.is_demotion(*caller)).then(|| Member::from(learner));
                     let members = others.chain(promoted).collect();
                     self.change(group, ChangeKind::Live, active.leader, members);
                 }

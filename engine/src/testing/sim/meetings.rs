@@ -34,8 +34,8 @@ static POINTS: LazyLock<FlatMap<(Feature, Feature), String>> = LazyLock::new(|| 
     let point = |one: Feature, two: Feature| format!("{} met {} in one group", one.name(), two.name());
     WORKLOADS
         .into_iter()
-        .tuple_combinations()
-        .map(|(one, two): (Feature, Feature)| ((one.min(two), one.max(two)), point(one, two)))
+        .array_combinations()
+        .map(|[one, two]| ((one.min(two), one.max(two)), point(one, two)))
         .collect()
 });
 

@@ -129,9 +129,9 @@ impl Words {
     pub(super) fn load(&self, start: usize, bytes: &mut [u8]) {
         debug_assert_eq!(bytes.len() % WORD_BYTES, 0);
         let words = self.range(start, bytes.len() / WORD_BYTES);
-        for (place, word) in bytes.chunks_exact_mut(WORD_BYTES).zip(words.iter()) {
+        for (place, word) in bytes.as_chunks_mut::<WORD_BYTES>().0.iter_mut().zip(words.iter()) {
             // Relaxed: a concurrent reader fences and validates afterwards.
-            place.copy_from_slice(&word.load(Ordering::Relaxed).to_ne_bytes());
+            *place = word.load(Ordering::Relaxed).to_ne_bytes();
         }
     }
 }

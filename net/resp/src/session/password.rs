@@ -28,8 +28,8 @@ impl Password {
         if hex.len() != 2 * DIGEST_BYTES {
             return None;
         }
-        for (byte, pair) in digest.iter_mut().zip(hex.chunks_exact(2)) {
-            *byte = nibble(pair[0])? << 4 | nibble(pair[1])?;
+        for (byte, &[high, low]) in digest.iter_mut().zip(hex.as_chunks().0) {
+            *byte = nibble(high)? << 4 | nibble(low)?;
         }
         Some(Self { digest })
     }

@@ -74,7 +74,7 @@ pub(crate) fn encode_report(own: &Channels) -> String {
         counts.sort_unstable();
         counts
     });
-    STANDARD.encode(postcard::to_allocvec(&Report { patterns, channels, shards }).expect("plain data"))
+    STANDARD.encode(postcard::to_vec(&Report { patterns, channels, shards }).expect("plain data"))
 }
 
 /// Sorted by name.

@@ -35,7 +35,7 @@ pub(super) fn messages(updates: &[GroupNews], version: FeatureVersion) -> Vec<Fr
 impl Serialize for Batch {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let updates = self.0.iter().map(|it| (&*it.news, &*it.missing, it.is_closing, it.map.as_deref()));
-        let bytes = postcard::to_allocvec(&updates.collect::<Vec<_>>()).map_err(ser::Error::custom)?;
+        let bytes = postcard::to_vec(&updates.collect::<Vec<_>>()).map_err(ser::Error::custom)?;
         serializer.serialize_str(&STANDARD.encode(bytes))
     }
 }

@@ -198,7 +198,7 @@ pub(super) fn decode_response<'a>(frame: &Frame<'a>) -> Option<(Token, Response<
 /// Appends a change for the other CPUs, as a published message.
 pub(super) fn encode_change(out: &mut Vec<u8>, &Changed { slots, key, at: (group, id), event }: &Changed<'_>) {
     let fields = (slots.first.0, slots.last.0, group.0, id.epoch.0, id.index.0, event);
-    let payload = &postcard::to_allocvec(&fields).expect("plain data");
+    let payload = &postcard::to_vec(&fields).expect("plain data");
     let audience = if key.is_some() { Audience::Channel } else { Audience::Shard };
     Publish { audience, channel: key.unwrap_or_default(), payload }.encode(out);
 }

@@ -188,8 +188,8 @@ fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
     let time = text.parse().ok().map_or_else(|| text.parse(), jiff::Timestamp::from_millisecond);
     // The journal shows whole milliseconds, and such a time includes all records that show it.
     let rest = Duration::from_nanos(if text.parse::<i64>().is_ok() { 999_999 } else { 0 });
-    let time = time.map_err(|_| "expected a time with its zone, like 2027-01-05T16:30:00Z, or Unix milliseconds")?;
-    Ok(SystemTime::from(time) + rest)
+    let time = time.and_then(SystemTime::try_from);
+    Ok(time.map_err(|_| "expected a time with its zone, like 2027-01-05T16:30:00Z, or Unix milliseconds")? + rest)
 }
 
 /// Returns the records of a stream, oldest first. It reads backwards, so that it ends however fast the stream grows.

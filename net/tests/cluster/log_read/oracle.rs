@@ -74,7 +74,9 @@ impl Oracle {
     fn command(&mut self, words: &[&str], ends_at: Option<i64>) {
         match *words {
             ["SET", key, value, ref options @ ..] => self.set(key, value, options, ends_at),
-            ["MSET", ref pairs @ ..] => pairs.chunks_exact(2).for_each(|pair| self.set(pair[0], pair[1], &[], None)),
+            ["MSET", ref pairs @ ..] => {
+                pairs.as_chunks::<2>().0.iter().for_each(|pair| self.set(pair[0], pair[1], &[], None))
+            }
             ["GETDEL" | "GETEX", key, ..] if self.is_hash(key) => {}
             ["DEL" | "GETDEL", ref keys @ ..] => keys.iter().for_each(|key| drop(self.keys.remove(*key))),
             ["PERSIST", key] | ["GETEX", key, "PERSIST"] => self.set_deadline(key, None),
@@ -144,7 +146,7 @@ impl Oracle {
         let (name, key) = (words[0], words[1]);
         self.on_hash(key, |fields| match (name, &words[2..]) {
             ("HSET", pairs) => {
-                fields.extend(pairs.chunks_exact(2).map(|pair| (pair[0].to_owned(), pair[1].to_owned())));
+                fields.extend(pairs.as_chunks::<2>().0.iter().map(|pair| (pair[0].to_owned(), pair[1].to_owned())));
             }
             ("HSETNX", [field, value]) => {
                 fields.entry((*field).to_owned()).or_insert((*value).to_owned());

@@ -35,13 +35,13 @@ impl Extension {
     /// The default adds nothing, so that older releases agree on the instances that they can run. `timers` stand for its own.
     pub(super) fn encode(&self, timers: &Timers, out: &mut Vec<u8>) {
         if *self != Self::default() {
-            out.extend(postcard::to_allocvec(&(self, self.wall.seen_ns(), timers, &self.repair)).expect("plain data"));
+            out.extend(postcard::to_vec(&(self, self.wall.seen_ns(), timers, &self.repair)).expect("plain data"));
         }
     }
 
     /// As [`Extension::encode`], for an audit.
     pub(super) fn encode_audited(&self, out: &mut Vec<u8>) {
-        let encode = |it: &Self| postcard::to_allocvec(&(it, it.wall.timers.digest())).expect("plain data");
+        let encode = |it: &Self| postcard::to_vec(&(it, it.wall.timers.digest())).expect("plain data");
         let bytes = encode(self);
         if bytes != encode(&Self::default()) {
             out.extend(bytes);

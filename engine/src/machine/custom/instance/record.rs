@@ -48,7 +48,7 @@ impl Instance {
         let [timers, wall_timers] = if has_timers { [timers, &self.extension.wall.timers] } else { [&none; 2] };
         let head = (machine, generation, frozen, fault, version, origin_ns, timers, inputs, outputs, seal_at, sealed);
         push_item_with(out, |out| out.extend_from_slice(snapshot.unwrap_or_default()));
-        out.extend(postcard::to_allocvec(&(head, snapshot.err())).expect("plain data"));
+        out.extend(postcard::to_vec(&(head, snapshot.err())).expect("plain data"));
         self.extension.encode(wall_timers, out);
     }
 }

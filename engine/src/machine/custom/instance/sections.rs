@@ -238,7 +238,7 @@ impl Instance {
         };
         let rest = digest.and_then(|_| self.body.rest());
         out.extend([id, Form::Changes as u8]);
-        out.extend(postcard::to_allocvec(&outline).expect("plain data"));
+        out.extend(postcard::to_vec(&outline).expect("plain data"));
         self.encode_record(rest.as_deref(), false, out);
         rest.map(drop)
     }

@@ -55,7 +55,7 @@ impl<'a> Record<'a> {
     pub(super) fn encode(&self) -> (Vec<u8>, Position) {
         let mut bytes = Vec::with_capacity(512);
         bytes.resize(size_of::<u64>(), 0);
-        let mut bytes = postcard::to_extend(self, bytes).expect("plain data");
+        postcard::to_extend(self, &mut bytes).expect("plain data");
         let (head, fields) = bytes.split_at_mut(size_of::<u64>());
         let digest = digest_of_record(MODULE, fields, self.input);
         head.copy_from_slice(&digest.to_le_bytes());

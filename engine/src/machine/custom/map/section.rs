@@ -210,29 +210,5 @@ fn push(out: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>) {
 
 #[inline]
 fn append(value: &impl Serialize, out: &mut Vec<u8>) {
-    postcard::serialize_with_flavor(value, Appending(out)).expect("the keys and values of a map must serialize");
-}
-
-/// Has `postcard` write to the end of a borrowed buffer.
-struct Appending<'a>(&'a mut Vec<u8>);
-
-impl postcard::ser_flavors::Flavor for Appending<'_> {
-    type Output = ();
-
-    #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    #[inline]
-    fn finalize(self) -> postcard::Result<()> {
-        Ok(())
-    }
+    postcard::to_extend(value, out).expect("the keys and values of a map must serialize");
 }

@@ -77,7 +77,7 @@ impl<V: From<u64> + Serialize + serde::de::DeserializeOwned + Send + Sync + 'sta
 
     fn snapshot(&self, version: u32, out: &mut Vec<u8>) {
         assert!((version == 1 || self.items.is_empty()) && !HAS_BROKEN_SNAPSHOT.get());
-        *out = postcard::to_allocvec(self).unwrap();
+        *out = postcard::to_vec(self).unwrap();
     }
 
     fn restore(_version: u32, snapshot: &[u8]) -> Result<Self, RestoreError> {

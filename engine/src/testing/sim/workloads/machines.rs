@@ -324,7 +324,7 @@ impl Alarms {
         Duration::from_micros(500 * (1 + u64::from(input)))
     }
 
-    fn decode(bytes: &[u8]) -> Result<Self, postcard::Error> {
+    fn decode(bytes: &[u8]) -> Result<Self, RestoreError> {
         let (inputs, fired, age_ns, version) = postcard::from_bytes(bytes)?;
         Ok(Self { inputs, fired, age_ns, version })
     }
@@ -350,7 +350,7 @@ impl Machine for Alarms {
     }
 
     fn query(&self, _input: &[u8], reply: &mut Vec<u8>) {
-        *reply = postcard::to_allocvec(&(self.inputs, self.fired, self.age_ns, self.version)).expect("plain data");
+        *reply = postcard::to_vec(&(self.inputs, self.fired, self.age_ns, self.version)).expect("plain data");
     }
 
     fn snapshot(&self, _version: u32, out: &mut Vec<u8>) {

@@ -19,7 +19,7 @@ pub(crate) enum Query {
 
 impl Query {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("plain data")
+        postcard::to_vec(self).expect("plain data")
     }
 }
 
@@ -37,7 +37,7 @@ pub(crate) fn answer(channels: &Channels, query: &[u8], answer: &mut Vec<u8>) {
     names.sort();
     names.dedup();
     let counts: Vec<(&[u8], usize)> = names.iter().map(|name| (&name[..], channels.count(kind, name))).collect();
-    AnswerSink::into(answer).bulk(&postcard::to_allocvec(&counts).expect("plain data"));
+    AnswerSink::into(answer).bulk(&postcard::to_vec(&counts).expect("plain data"));
 }
 
 /// Writes the reply to `query`. Each node has answered with a position and its counts, or with an error.

@@ -18,7 +18,7 @@ pub(crate) struct Gap {
 
 impl Gap {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("plain data")
+        postcard::to_vec(self).expect("plain data")
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {

@@ -147,15 +147,15 @@ impl Machine for Book {
     }
 
     fn query(&self, _input: &[u8], reply: &mut Vec<u8>) {
-        *reply = postcard::to_allocvec(&self.totals).expect("plain data");
+        *reply = postcard::to_vec(&self.totals).expect("plain data");
     }
 
     fn snapshot(&self, _version: u32, out: &mut Vec<u8>) {
-        *out = postcard::to_allocvec(self).expect("plain data");
+        *out = postcard::to_vec(self).expect("plain data");
     }
 
     fn state_digest(&self, version: u32) -> Option<u64> {
-        (version == 1).then(|| crc32c::crc32c(&postcard::to_allocvec(self).expect("plain data")).into())
+        (version == 1).then(|| crc32c::crc32c(&postcard::to_vec(self).expect("plain data")).into())
     }
 
     fn restore(_version: u32, snapshot: &[u8]) -> Result<Self, RestoreError> {

@@ -190,8 +190,7 @@ impl Trader {
     }
 
     fn encode_call(&self, order: &Order, user: Option<&str>) -> Vec<u8> {
-        let (input, mut buffer, mut bytes) =
-            (postcard::to_allocvec(order).expect("plain data"), Vec::new(), Vec::new());
+        let (input, mut buffer, mut bytes) = (postcard::to_vec(order).expect("plain data"), Vec::new(), Vec::new());
         // Keys with one hash tag share their request ids.
         let id = format!("{}.{}", self.key, self.known.inputs);
         let call = Call::new(self.key.as_bytes(), Book::NAME, &input).with_id(id.as_bytes(), Duration::from_secs(3600));

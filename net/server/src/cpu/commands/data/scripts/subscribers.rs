@@ -62,13 +62,13 @@ fn encode_all(subscriptions: &Channels, remote: &RemoteSubscribers, mut room: us
         let (mut len, mut rows) = (0_usize, Vec::<u8>::new());
         let mut push = |name: &[u8], count: usize| {
             try_reserve(&mut room, name).then(|| {
-                rows = postcard::to_extend(&(name, count), core::mem::take(&mut rows)).expect("plain data");
+                postcard::to_extend(&(name, count), &mut rows).expect("plain data");
                 len += 1;
             })
         };
         subscriptions.counts(kind).try_for_each(|row| push(row.key(), *row.value()))?;
         remote.try_for_each(kind, push)?;
-        bytes = postcard::to_extend(&len, bytes).expect("plain data");
+        postcard::to_extend(&len, &mut bytes).expect("plain data");
         bytes.append(&mut rows);
     }
     Some(bytes)
@@ -84,7 +84,7 @@ impl Subscribers for Node {
             let mut room = self.bytes_max;
             let names = args.iter().take(ARGUMENTS_MAX).filter(|name| try_reserve(&mut room, name));
             let summary = Summary::Replies(names.map(|name| (name.to_vec(), self.count(name))).collect());
-            postcard::to_allocvec(&summary).expect("plain data")
+            postcard::to_vec(&summary).expect("plain data")
         })
     }
 }
@@ -147,14 +147,14 @@ mod tests {
         [Kind::Channel, Kind::Channel, Kind::Pattern].into_iter().for_each(|kind| subscriptions.add(kind, b"c*"));
         let all = Summary::All { channels: counts(&[("c*", 2)]), patterns: counts(&[("c*", 1)]) };
         let (remote, room) = (RemoteSubscribers::default(), 2 * (2 + OVERHEAD_BYTES));
-        assert_eq!(encode_all(&subscriptions, &remote, room), Some(postcard::to_allocvec(&all).unwrap()));
+        assert_eq!(encode_all(&subscriptions, &remote, room), Some(postcard::to_vec(&all).unwrap()));
         assert_eq!(encode_all(&subscriptions, &remote, room - 1), None);
     }
 
     #[test]
     fn summary_is_decoded_once_until_another_arrives() {
         let all = Summary::All { channels: counts(&[("c", 1), ("b", 2), ("a", 3)]), patterns: counts(&[("c*", 4)]) };
-        let [all, replies] = [all, Summary::Replies(counts(&[("c", 7)]))].map(|it| postcard::to_allocvec(&it).unwrap());
+        let [all, replies] = [all, Summary::Replies(counts(&[("c", 7)]))].map(|it| postcard::to_vec(&it).unwrap());
         assert_eq!([b"a", b"c", b"x"].map(|channel| count_in(&all, channel)), [Some(3), Some(5), Some(0)]);
         LAST_DECODED.with_borrow_mut(|(_, decoded)| *decoded = None);
         assert_eq!(count_in(&all, b"a"), None, "the same bytes are not decoded again");
