@@ -20,7 +20,6 @@ packages() {
     { PATH="$PATH:/usr/sbin:/sbin" command -v ip; } >/dev/null || wanted+=(iproute2)
     ls /usr/lib/*/faketime/libfaketime.so.1 >/dev/null 2>&1 || wanted+=(libfaketime)
     python3 -c 'import ensurepip, venv' 2>/dev/null || wanted+=(python3-venv)
-    command -v npm >/dev/null || wanted+=(nodejs npm)
     if [ ${#wanted[@]} -gt 0 ]; then
         if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
             apt-get update -q && DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "${wanted[@]}"
@@ -39,6 +38,16 @@ packages() {
         python3 -m venv --clear "$builds/venv"
         "$builds/venv/bin/pip" install -q --disable-pip-version-check 'redis>=6' limits==5.8.0 redlock-py==1.0.8
     fi
-    [ -d "$builds/node/node_modules/bullmq" ] || npm install --silent --no-audit --no-fund --prefix "$builds/node" ioredis@6 \
-        bullmq@6.9.14 redlock@5.0.0-beta.2 socket.io@4.8.4 socket.io-client@4.8.4 @socket.io/redis-adapter@8.3.0
+    node_packages ioredis@6 bullmq@6.9.14 redlock@5.0.0-beta.2 socket.io@4.8.4 socket.io-client@4.8.4 @socket.io/redis-adapter@8.3.0
+}
+
+# Installs these versions of npm packages, unless they are there.
+node_packages() {
+    node -e 'process.exit(+(parseInt(process.versions.node) < 26))' || { echo "the tests need Node.js 26 or newer" >&2 && return 1; }
+    local package
+    for package in "$@"; do
+        npm ls --depth 0 --prefix "$builds/node" "$package" >/dev/null 2>&1 && continue
+        npm install --silent --no-audit --no-fund --prefix "$builds/node" "$@"
+        return
+    done
 }

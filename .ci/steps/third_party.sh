@@ -33,7 +33,7 @@ applications() {
         (cd "$builds/tools" && apt-get download -q haproxy &&
             dpkg-deb --fsys-tarfile haproxy_*.deb | tar -x -C bin --strip-components=3 ./usr/sbin/haproxy && rm haproxy_*.deb)
     fi
-    [ -d "$builds/node/node_modules/redis" ] || npm install --silent --no-audit --no-fund --prefix "$builds/node" redis@6
+    node_packages redis@6
     [ -n "${QUORATE_DAEMON:-}" ] || cargo build --release -p quorate
     export QUORATE_DAEMON="${QUORATE_DAEMON:-$builds/release/quorate}" PATH="$PATH:$builds/valkey/bin"
     QUORATE_DEFAULT_TIMEOUTS=1 cargo test --workspace --test cluster -- --ignored --test-threads 1 --nocapture applications:: large_database::

@@ -1,5 +1,9 @@
 //! Models and harnesses for tests, fuzzing and simulation. Nothing here affects production builds.
 
+// Only `quorate-sim` uses it, and Cargo would warn of it in a build without that program.
+#[cfg(not(test))]
+use clap as _;
+
 pub mod cluster;
 pub mod collections;
 pub mod database;

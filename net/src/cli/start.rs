@@ -63,8 +63,8 @@ pub(super) fn run_with(machines: Machines, arguments: &Arguments) -> Result<Exit
     raise_file_limit();
     if std::env::var_os("MIMALLOC_ALLOW_THP").is_none() {
         quorate_server::node::manage_huge_pages();
-        // Otherwise it would return memory only in pieces of a whole huge page.
-        mimalloc::option_set_enabled(mimalloc::sys::mi_option_allow_thp, false);
+        // With its default of 2, it would return memory only in whole huge pages.
+        mimalloc::option_set(mimalloc::sys::mi_option_allow_thp, 1);
     }
     delay_purging();
     // Before the node, which frees much while it loads its saved data.
@@ -124,9 +124,16 @@ fn stop_on_failure(handle: Handle) -> std::io::Result<()> {
 /// Leaves returning memory to [`purge_memory`]. Otherwise a data thread that frees a block would return all that is due.
 #[expect(unsafe_code, reason = "the allocator has no safe wrapper for this")]
 fn delay_purging() {
-    const DELAY_MS: std::ffi::c_long = 60_000;
-    // SAFETY: the option exists, and the node's threads have not started.
-    unsafe { mimalloc::sys::mi_option_set_default(mimalloc::sys::mi_option_purge_delay, DELAY_MS) };
+    use std::ffi::c_long;
+
+    use mimalloc::sys::{mi_option_arena_purge_immediate_size, mi_option_purge_delay, mi_option_set_default};
+    const DELAY_MS: c_long = 60_000;
+    /// No block is so large that it is returned at once.
+    const IMMEDIATE_KIB: c_long = c_long::MAX;
+    for (option, value) in [(mi_option_purge_delay, DELAY_MS), (mi_option_arena_purge_immediate_size, IMMEDIATE_KIB)] {
+        // SAFETY: the option exists, and the node's threads have not started.
+        unsafe { mi_option_set_default(option, value) };
+    }
 }
 
 fn start_purging(settings: Settings) {

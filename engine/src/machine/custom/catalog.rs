@@ -1,6 +1,7 @@
 //! The machines that a program has registered. All calls into their code go through here, and return panics as values.
 
 use core::any::Any;
+use core::error::Error;
 use core::fmt;
 use core::ops::RangeInclusive;
 use core::panic::AssertUnwindSafe;
@@ -123,7 +124,7 @@ impl Definition {
 
     /// Calls [`Machine::restore`].
     pub(super) fn restore(&self, version: u32, snapshot: &[u8]) -> Result<Object, String> {
-        let restored = guard("restore", || (self.restore)(version, snapshot).map_err(|error| error.to_string()))?;
+        let restored = guard("restore", || (self.restore)(version, snapshot).map_err(|error| with_causes(&*error)))?;
         self.object(version, restored.map_err(|error| format!("restore failed: {}", printable(&error)))?)
     }
 
@@ -325,6 +326,12 @@ fn message_of(payload: &(dyn Any + Send)) -> String {
     printable(text.or(payload.downcast_ref::<&str>().copied()).unwrap_or("no message"))
 }
 
+/// Returns the text of an error, followed by those of its first causes that it does not have already.
+fn with_causes(error: &dyn Error) -> String {
+    let causes = core::iter::successors(error.source(), |cause| (*cause).source()).take(4).map(ToString::to_string);
+    causes.fold(error.to_string(), |text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") })
+}
+
 /// Makes a message short, and safe for error replies, logs and terminals.
 pub(super) fn printable(text: &str) -> String {
     text.chars().take(MESSAGE_CHARS_MAX).map(|letter| if matches!(letter, ' '..='~') { letter } else { '?' }).collect()
@@ -353,3 +360,12 @@ const IS_IN_NAME: &[bool; 256] = &{
     }
     table
 };
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_error_of_a_truncated_snapshot_names_its_cause() {
+        let error = postcard::from_bytes::<u32>(&[0x80]).unwrap_err();
+        assert_eq!(super::with_causes(&error), "Pop: UnexpectedEnd");
+    }
+}

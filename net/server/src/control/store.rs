@@ -46,8 +46,7 @@ use quorate_engine::control::core::{Entry, Era, EraStore, Image, Pledge};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use redb::{
-    Database, Durability, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _, StorageError, Table,
-    TableDefinition,
+    Database, Durability, ReadableDatabase as _, ReadableTableMetadata as _, StorageError, Table, TableDefinition,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
