@@ -211,10 +211,10 @@ fn cluster_client_finds_every_key(cluster: &LocalCluster) {
 }
 
 /// The crate recognises a wrong password in the reply to `AUTH`, but not in that to `HELLO`.
-fn kind_of_wrong_password(protocol: ProtocolVersion) -> (ErrorKind, Option<&'static str>) {
+fn kind_of_wrong_password(protocol: ProtocolVersion) -> ErrorKind {
     match protocol {
-        ProtocolVersion::RESP3 => (ErrorKind::Extension, Some("WRONGPASS")),
-        _ => (ErrorKind::AuthenticationFailed, None),
+        ProtocolVersion::RESP3 => ErrorKind::Extension,
+        _ => ErrorKind::AuthenticationFailed,
     }
 }
 
@@ -231,6 +231,6 @@ fn password_is_given_at_connect() {
 
         let wrong = Client::open(plain.set_redis_settings(settings.set_password("wrong"))).expect("an address");
         let error = wrong.get_connection().err().expect("it is not let in");
-        assert_eq!((error.kind(), error.code()), kind_of_wrong_password(protocol), "{error}");
+        assert_eq!((error.kind(), error.code()), (kind_of_wrong_password(protocol), Some("WRONGPASS")), "{error}");
     }
 }
