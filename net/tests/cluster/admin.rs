@@ -128,7 +128,9 @@ fn metrics_count_requests_and_a_failover() {
     client.ask(&["LEASE.GRANT", "job", "worker", "PX", "60000"]);
     let before = until("the metrics include the writes", || {
         let samples = scrape(&cluster.admin(1));
-        (samples["quorate_keys{cpu=\"0\"}"] >= 50.0 && samples["quorate_leases_held"] == 1.0).then_some(samples)
+        let has_writes = samples["quorate_keys{cpu=\"0\"}"] >= 50.0 && samples["quorate_leases_held"] == 1.0;
+        // That gauge is absent while the core holds an election, which does not stop writes.
+        (has_writes && samples.contains_key("quorate_core_leader")).then_some(samples)
     });
     assert!(before.keys().any(|name| name.starts_with("quorate_build_info{version=") && name.contains("io_driver=")));
     assert!(before["quorate_commands_total{cpu=\"0\"}"] >= 50.0);
