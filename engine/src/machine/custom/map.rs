@@ -1,5 +1,6 @@
 //! An ordered map that a node copies in slices while its machine goes on changing it.
 
+mod hasher;
 pub(super) mod section;
 
 use core::borrow::Borrow;
@@ -11,16 +12,15 @@ use std::collections::btree_map::Entry;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use self::hasher::hash_of;
 use self::section::{Changes, Encode, Section};
-use super::MODULE;
-use crate::machine::keys::kv::digest_of_named_record;
 
 /// A `BTreeMap` for the large parts of a [`Machine`](super::Machine). List it in [`Machine::maps`](super::Machine::maps).
 ///
 /// It dereferences to a `BTreeMap` for reading, and notes what its own methods change. For a set, use `()` as the value.
 ///
 /// Keys and values are stored with `serde`, in the format of the `postcard` crate. Equal values must give equal bytes, so they
-/// must not hold a `HashMap`, and they must not change through a shared reference. Every change encodes its value once or twice,
+/// must not hold a `HashMap`, and they must not change through a shared reference. Every change hashes its value once or twice,
 /// so keep values small: prefer a map from `(price, id)` to an order over one from a price to a queue of orders.
 ///
 /// ```
@@ -40,8 +40,6 @@ pub struct Map<K, V> {
     /// The key whose value was lent out last. The next change adds it to the digest again.
     lent: Option<K>,
     changes: Changes,
-    /// Kept for its memory.
-    scratch: Vec<u8>,
 }
 
 /// A [`Map`] with any types of keys and values.
@@ -56,7 +54,7 @@ impl<K, V> Map<K, V> {
     /// Creates an empty map.
     #[must_use]
     pub const fn new() -> Self {
-        Self { items: BTreeMap::new(), digest: 0, lent: None, changes: Changes::NONE, scratch: Vec::new() }
+        Self { items: BTreeMap::new(), digest: 0, lent: None, changes: Changes::NONE }
     }
 
     /// Removes all items.
@@ -75,14 +73,14 @@ impl<K: Encode + Ord + Clone, V: Encode> Map<K, V> {
     /// Sets the value of a key, and returns its previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         self.settle();
-        let added = Self::record(&mut self.scratch, &mut self.changes, &key, &value);
+        let added = Self::record(&mut self.changes, &key, &value);
         let (old, removed) = match self.items.entry(key) {
             Entry::Vacant(vacant) => {
                 vacant.insert(value);
                 (None, 0)
             }
             Entry::Occupied(mut occupied) => {
-                let (removed, _) = hash(&mut self.scratch, occupied.key(), occupied.get());
+                let removed = hash_of(occupied.key(), occupied.get());
                 (Some(occupied.insert(value)), removed)
             }
         };
@@ -98,7 +96,7 @@ impl<K: Encode + Ord + Clone, V: Encode> Map<K, V> {
         if self.lent.as_ref().is_some_and(|lent| lent.borrow() == key) {
             // It is not in the digest, and an entry that is tracked now may not have lent it.
             let (key, value) = self.items.remove_entry(self.lent.take()?.borrow())?;
-            Self::record(&mut self.scratch, &mut self.changes, &key, &value);
+            self.changes.record(&key);
             return Some(value);
         }
         self.remove_with(|items| items.remove_entry(key)).map(|(_, value)| value)
@@ -121,7 +119,7 @@ impl<K: Encode + Ord + Clone, V: Encode> Map<K, V> {
     {
         self.settle();
         let (key, value) = self.items.range_mut::<Q, _>((Included(key), Included(key))).next()?;
-        self.digest = self.digest.wrapping_sub(Self::record(&mut self.scratch, &mut self.changes, key, value));
+        self.digest = self.digest.wrapping_sub(Self::record(&mut self.changes, key, value));
         self.lent = Some(key.clone());
         Some(value)
     }
@@ -131,7 +129,7 @@ impl<K: Encode + Ord + Clone, V: Encode> Map<K, V> {
         self.settle();
         let entry = self.items.entry(key);
         if let Entry::Occupied(occupied) = &entry {
-            let removed = Self::record(&mut self.scratch, &mut self.changes, occupied.key(), occupied.get());
+            let removed = Self::record(&mut self.changes, occupied.key(), occupied.get());
             self.digest = self.digest.wrapping_sub(removed);
         } else {
             self.changes.record(entry.key());
@@ -143,31 +141,24 @@ impl<K: Encode + Ord + Clone, V: Encode> Map<K, V> {
     fn remove_with(&mut self, remove: impl FnOnce(&mut BTreeMap<K, V>) -> Option<(K, V)>) -> Option<(K, V)> {
         self.settle();
         let (key, value) = remove(&mut self.items)?;
-        self.digest = self.digest.wrapping_sub(Self::record(&mut self.scratch, &mut self.changes, &key, &value));
+        self.digest = self.digest.wrapping_sub(Self::record(&mut self.changes, &key, &value));
         Some((key, value))
     }
 
     /// Adds the value that was lent out to the digest.
     fn settle(&mut self) {
         if let Some((key, value)) = self.lent.as_ref().and_then(|key| self.items.get_key_value(key)) {
-            self.digest = self.digest.wrapping_add(hash(&mut self.scratch, key, value).0);
+            self.digest = self.digest.wrapping_add(hash_of(key, value));
         }
         self.lent = None;
     }
 
     /// Notes that an item changes, and returns its hash.
-    fn record(scratch: &mut Vec<u8>, changes: &mut Changes, key: &K, value: &V) -> u64 {
-        let (hash, key) = hash(scratch, key, value);
-        changes.record_encoded(key);
-        hash
+    #[inline]
+    fn record(changes: &mut Changes, key: &K, value: &V) -> u64 {
+        changes.record(key);
+        hash_of(key, value)
     }
-}
-
-/// Returns the hash of an item, and its encoded key.
-#[inline]
-fn hash<'a>(scratch: &'a mut Vec<u8>, key: &impl Encode, value: &impl Encode) -> (u64, &'a [u8]) {
-    let key_len = section::encode_pair(scratch, key, value).0.len();
-    (digest_of_named_record(MODULE, key_len as u64, scratch), &scratch[..key_len])
 }
 
 impl<K: Encode + Ord + Clone, V: Encode> Section for Map<K, V> {

@@ -74,7 +74,7 @@ pub(crate) use collection::{
     Collection, HASH_BYTES, Kind, OwnedCollection, RECORD_BYTES, SCORE_BYTES, hash_of, hashed,
 };
 pub(in crate::machine) use deadlines::Deadlines;
-pub(in crate::machine) use digest::{digest_of_bytes, digest_of_name, digest_of_named_record, digest_of_record};
+pub(in crate::machine) use digest::{digest_of_bytes, digest_of_name, digest_of_named_record, digest_of_record, mix};
 pub(crate) use digest::{digest_of_field, digest_of_key};
 pub(in crate::machine) use edits::{Deletions, EditStart};
 pub(crate) use eviction::{Hand, Sampled};

@@ -11,11 +11,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_bytes::Bytes;
 
-use crate::machine::command::{items, push_item};
+use super::hasher::Hasher;
+use crate::machine::command::items;
 use crate::machine::keys::key::Key;
+use crate::machine::keys::precopy::push_item_with;
 
 /// After an entry that changes more, the section is copied anew.
 const CHANGED_BYTES_MAX: usize = 256 << 10;
+const MUST_SERIALIZE: &str = "the keys and values of a map must serialize";
 
 /// A section that has left its field.
 pub(in crate::machine::custom) type Detached = Box<dyn Any + Send>;
@@ -58,6 +61,9 @@ pub trait Encode: Sized + Send + Sync + 'static {
     /// Appends its bytes.
     fn encode(&self, out: &mut Vec<u8>);
 
+    /// Returns a hash of its bytes and of an earlier hash.
+    fn hash_after(&self, earlier: u64) -> u64;
+
     /// Reads exactly these bytes.
     fn decode(bytes: &[u8]) -> Option<Self>;
 }
@@ -66,6 +72,11 @@ impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Encode for T {
     #[inline]
     fn encode(&self, out: &mut Vec<u8>) {
         append(self, out);
+    }
+
+    #[inline]
+    fn hash_after(&self, earlier: u64) -> u64 {
+        postcard::serialize_with_flavor(self, Hasher::after(earlier)).expect(MUST_SERIALIZE)
     }
 
     #[inline]
@@ -81,6 +92,12 @@ pub(in crate::machine::custom) struct Raw(Key);
 impl Encode for Raw {
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(self.0.as_bytes());
+    }
+
+    fn hash_after(&self, earlier: u64) -> u64 {
+        let mut hasher = Hasher::after(earlier);
+        hasher.push_all(self.0.as_bytes());
+        hasher.finish()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
@@ -116,21 +133,13 @@ impl Changes {
     #[inline]
     pub(in crate::machine::custom) fn record(&mut self, key: &impl Encode) {
         if self.ticket != 0 {
-            let mut encoded = Vec::new();
-            key.encode(&mut encoded);
-            self.push(&encoded);
-        }
-    }
-
-    #[inline]
-    pub(super) fn record_encoded(&mut self, key: &[u8]) {
-        if self.ticket != 0 {
             self.push(key);
         }
     }
 
-    fn push(&mut self, key: &[u8]) {
-        push_item(&mut self.keys, key);
+    #[inline(never)]
+    fn push(&mut self, key: &impl Encode) {
+        push_item_with(&mut self.keys, |out| key.encode(out));
         if self.keys.len() > CHANGED_BYTES_MAX {
             *self = Self::NONE;
         }
@@ -150,11 +159,7 @@ pub(in crate::machine::custom) fn keys_in(changes: &[u8]) -> impl Iterator<Item 
 
 /// Replaces `scratch` with a key and a value, and returns both.
 #[inline]
-pub(super) fn encode_pair<'a>(
-    scratch: &'a mut Vec<u8>,
-    key: &impl Encode,
-    value: &impl Encode,
-) -> (&'a [u8], &'a [u8]) {
+fn encode_pair<'a>(scratch: &'a mut Vec<u8>, key: &impl Encode, value: &impl Encode) -> (&'a [u8], &'a [u8]) {
     scratch.clear();
     key.encode(scratch);
     let key_len = scratch.len();
@@ -210,5 +215,5 @@ fn push(out: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>) {
 
 #[inline]
 fn append(value: &impl Serialize, out: &mut Vec<u8>) {
-    postcard::to_extend(value, out).expect("the keys and values of a map must serialize");
+    postcard::to_extend(value, out).expect(MUST_SERIALIZE);
 }

@@ -109,7 +109,8 @@ pub(in crate::machine) fn digest_of_bytes(bytes: &[u8]) -> u64 {
 
 /// Returns a digest of two, in this order: the halves of a 128-bit product, as rapidhash combines its lanes. The odd
 /// constants keep digests that are 0 from hiding the other one, and tell first from second.
-pub(super) fn mix(first: u64, second: u64) -> u64 {
+#[inline]
+pub(in crate::machine) fn mix(first: u64, second: u64) -> u64 {
     let product = u128::from(first ^ 0x9e37_79b9_7f4a_7c15) * u128::from(second ^ 0xd1b5_4a32_d192_ed03);
     #[expect(clippy::cast_possible_truncation, reason = "the two halves")]
     let (low, high) = (product as u64, (product >> 64) as u64);
