@@ -151,7 +151,7 @@ impl Encoded {
     }
 }
 
-fn envelope<'a>(id: [u8; 2], key: &'a [u8], value: &'a [u8]) -> Command<'a> {
+pub(super) fn envelope<'a>(id: [u8; 2], key: &'a [u8], value: &'a [u8]) -> Command<'a> {
     let number = i64::from(u16::from_be_bytes(id));
     let write = Command { op: Op::Machine, flags: ENVELOPE, number, time: 0, key, value };
     Command { op: if write.descriptor().access == Access::Read { Op::MachineInfo } else { Op::Machine }, ..write }
@@ -279,7 +279,7 @@ pub(crate) fn revision(command: &Command<'_>, version: FeatureVersion) -> Option
 
 /// Returns the bits of `number` that a collection command gets at `version`, if any.
 #[inline]
-fn collection_marks(command: &Command<'_>, version: FeatureVersion) -> Option<i64> {
+pub(super) fn collection_marks(command: &Command<'_>, version: FeatureVersion) -> Option<i64> {
     let revised = if collections::has_revision(command, version) { REVISED } else { 0 };
     let unlimited = if version >= FeatureVersion::V5 && collections::grows(command) { UNLIMITED } else { 0 };
     let identifying = if version >= FeatureVersion::V6 && collections::identifies(command) { IDENTIFYING } else { 0 };

@@ -94,8 +94,8 @@ fn restore_after_each_input(subject: &Subject, seed: u64) -> Result<(), String> 
 fn emit_events(mut replicas: [&mut State; 2], id: EntryId, time: LogTime) {
     let mut entry = Vec::new();
     loop {
-        let scope =
-            EmitScope { instances: replicas[0].module(), keys: replicas[0].keys(), entry_bytes_max: usize::MAX };
+        let (instances, keys) = (replicas[0].module(), replicas[0].keys());
+        let scope = EmitScope { instances, keys, entry_bytes_max: usize::MAX, feature_version: FeatureVersion::LATEST };
         let Some(slot) = Emitter::default().next_entry(scope, &mut entry) else { return };
         let command = Command::decode(&entry).expect("encoded just now");
         for state in &mut replicas {

@@ -25,7 +25,6 @@ use crate::machine::custom::journal::Switch;
 use crate::machine::custom::{
     Call, Callee, EmitScope, Emitter, Instances, Obstacle, OutputStream, is_delete, may_add_events,
 };
-use crate::machine::extension::revise_collections;
 use crate::machine::extension::transaction::is_logged_read;
 use crate::machine::growth::growth_max;
 use crate::machine::state::State;
@@ -372,9 +371,6 @@ impl Leading<'_> {
             if self.exceeds_share(shared, entry.len()) || burst_bytes > BURST_BYTES_MAX {
                 return Err(Delay::Busy);
             }
-            if shared.feature_version >= FeatureVersion::V5 {
-                revise_collections(&mut entry, shared.feature_version);
-            }
             self.append_events(shared, at, slot, &entry)?;
             burst_bytes += entry.len();
         }
@@ -406,7 +402,6 @@ impl Leading<'_> {
 }
 
 fn scope_of<'a>(state: &'a State, shared: &Shared) -> EmitScope<'a> {
-    let settings = &shared.settings;
-    let entry_bytes_max = settings.regular_bytes_max();
-    EmitScope { instances: state.module(), keys: state.keys(), entry_bytes_max }
+    let (entry_bytes_max, feature_version) = (shared.settings.regular_bytes_max(), shared.feature_version);
+    EmitScope { instances: state.module(), keys: state.keys(), entry_bytes_max, feature_version }
 }

@@ -109,9 +109,13 @@ impl Expiry {
         self.minima.front().map(|(_, deadline, _)| *deadline)
     }
 
+    fn has_overdue(&self, time: LogTime) -> bool {
+        self.earliest().is_some_and(|earliest| earliest <= time)
+    }
+
     /// Prepares for [`Expiry::overdue_key`] at `time`.
     fn index_overdue(&mut self, time: LogTime) {
-        if self.earliest().is_some_and(|earliest| earliest <= time) {
+        if self.has_overdue(time) {
             self.deadlines.extend(self.deadlines_in_order.range(self.indexed..));
             self.indexed = self.deadlines_in_order.len();
         }
@@ -200,12 +204,15 @@ impl Leading<'_> {
             ends.push((slot, bytes));
         };
         let has_overdue = state.has_overdue_keys(aged);
-        state.visit_keys(slot, &command, |key| {
-            let applied = if has_overdue { state.overdue_key(key, aged) } else { None };
-            if let Some(due) = applied.max(self.leader.expiry.overdue_key(key, key_time)) {
-                end(slot, &key_end(key, due));
-            }
-        });
+        // Often only a lease or a timer is due, and a command may have hundreds of keys.
+        if has_overdue || self.leader.expiry.has_overdue(key_time) {
+            state.visit_keys(slot, &command, |key| {
+                let applied = if has_overdue { state.overdue_key(key, aged) } else { None };
+                if let Some(due) = applied.max(self.leader.expiry.overdue_key(key, key_time)) {
+                    end(slot, &key_end(key, due));
+                }
+            });
+        }
         // Like the sweep, a leader ends no lease before its epoch is active. A machine's query only fires timers.
         let is_query = !command.op.is_write() && Call::arguments_of(&command).is_some();
         if is_query || !matches!(self.leader.status, Status::Adopted { .. }) {

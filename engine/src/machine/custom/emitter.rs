@@ -22,7 +22,7 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::planted;
 use crate::machine::collections::Foreseen;
-use crate::machine::collections::output::{Add, added_id, last_added_ids, last_id};
+use crate::machine::collections::output::{Adds, added_id, last_added_ids, last_id};
 use crate::machine::command::Command;
 use crate::machine::descriptor::{Descriptor, Keys};
 use crate::machine::extension::{open, push_envelope};
@@ -70,12 +70,13 @@ pub(crate) fn may_add_events(command: &Command<'_>) -> bool {
     open(&command.executed(), MODULE).is_some_and(|(subcommand, _)| subcommand != EMIT)
 }
 
-/// The applied state, and the longest entry that the leader may append.
+/// The applied state, and what the leader may append.
 #[derive(Clone, Copy)]
 pub(crate) struct EmitScope<'a> {
     pub(crate) instances: &'a Instances,
     pub(crate) keys: &'a Kv,
     pub(crate) entry_bytes_max: usize,
+    pub(crate) feature_version: FeatureVersion,
 }
 
 /// Why an instance cannot run, mostly because a stream cannot take its events.
@@ -235,7 +236,7 @@ impl Emitter {
     /// Encodes the next events of one instance, up to the first that has an [`Obstacle`]. Returns whether there are any.
     fn encode(&self, scope: EmitScope<'_>, (slot, key): (Slot, &[u8]), outbox: &Outbox, out: &mut Vec<u8>) -> bool {
         let start = self.ends.get(key).map_or(outbox.start(), |(_, end)| *end);
-        let (mut emit, mut ids) = (Emit { end: start, digest: 0 }, Vec::<(&[u8], u64)>::new());
+        let (mut emit, mut streams) = (Emit { end: start, digest: 0 }, Vec::<Adds<'_>>::new());
         out.clear();
         push_envelope(out, [MODULE, EMIT], key, |out| {
             push_item_with(out, |arguments| arguments.extend([0_u8; 16]));
@@ -246,11 +247,18 @@ impl Emitter {
                 if bytes > ENTRY_BYTES || bytes + entry_bytes(key, &logged) > scope.entry_bytes_max {
                     break;
                 }
-                let known = ids.iter().position(|(known, _)| *known == stream).map(|at| ids.swap_remove(at).1);
-                let Some(last) = known.or_else(|| self.last_id(scope, (slot, stream), outbox)) else { break };
-                let id = last.saturating_add(1);
-                ids.push((stream, id));
-                push_item_with(out, |add| Add { stream, length_max, id, fields }.encode_into(add));
+                let adds_after = |last_id| Adds::new(stream, length_max, last_id, scope.feature_version);
+                let adds = match streams.iter().position(|adds| adds.stream() == stream) {
+                    Some(at) => &mut streams[at],
+                    None => match self.last_id(scope, (slot, stream), outbox) {
+                        Some(last_id) => streams.push_mut(adds_after(last_id)),
+                        None => break,
+                    },
+                };
+                if adds.length_max() != length_max {
+                    *adds = adds_after(adds.last_id());
+                }
+                push_item_with(out, |add| adds.push(fields, add));
                 emit = Emit { end: number + 1, digest: event.digest(emit.digest) };
             }
             out[adds_at - 16..adds_at].copy_from_slice([emit.end, emit.digest].map(u64::to_le_bytes).as_flattened());

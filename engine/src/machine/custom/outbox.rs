@@ -285,6 +285,7 @@ impl<'a> Output<'a> {
     }
 
     /// Ends a callback. It keeps all of its events, or has a fault and keeps none.
+    #[inline]
     pub(super) fn settle(&mut self, result: Result<(), String>) -> Result<(), String> {
         let result = self.misuse.take().map_or(result, |misuse| Err(misuse.to_string()));
         if result.is_err() {

@@ -68,9 +68,13 @@ fn call(state: &mut State, input: &[u8]) -> String {
     apply(state, Call::new(KEY, "echo", input).encode().with_time(1).as_bytes())
 }
 
-/// Returns the entries that a new leader would append.
+/// Returns the entries that a new leader would append, without the marks of any feature version.
 fn entries(state: &State, entry_bytes_max: usize) -> Vec<Vec<u8>> {
-    let scope = EmitScope { instances: state.module(), keys: state.keys(), entry_bytes_max };
+    entries_at(FeatureVersion::V3, state, entry_bytes_max)
+}
+
+fn entries_at(feature_version: FeatureVersion, state: &State, entry_bytes_max: usize) -> Vec<Vec<u8>> {
+    let scope = EmitScope { instances: state.module(), keys: state.keys(), entry_bytes_max, feature_version };
     let (mut emitter, mut entry, mut all) = (Emitter::default(), Vec::new(), Vec::new());
     while emitter.next_entry(scope, &mut entry).is_some() {
         assert!(entry.len() <= entry_bytes_max);
@@ -127,6 +131,18 @@ fn a_run_of_events_has_the_effect_of_single_ones() {
             (state.digest(), state.used_bytes(), state.entry_details().side_effects.clone())
         });
         assert_eq!(single, run, "{count} events");
+    }
+}
+
+#[test]
+fn adds_have_the_marks_that_those_of_a_client_would_get() {
+    let mut state = replica::<0>(State::new);
+    (0..12).for_each(|len| _ = call(&mut state, &vec![0; len]));
+    for version in [FeatureVersion::V5, FeatureVersion::LATEST] {
+        let mut revised = entries(&state, 1 << 20);
+        assert_ne!(entries_at(version, &state, 1 << 20), revised);
+        revise_collections(&mut revised[0], version);
+        assert_eq!(entries_at(version, &state, 1 << 20), revised);
     }
 }
 

@@ -1,5 +1,6 @@
 //! The `XADD` of an event of a [state machine](crate::machine::custom). Its input is already applied, so it must not fail.
 
+use core::fmt::NumBuffer;
 use core::iter::Peekable;
 use std::sync::LazyLock;
 
@@ -7,9 +8,10 @@ use itertools::Itertools;
 
 use super::records::{self, Appender, Stream};
 use super::{Additions, KIND, StreamId, Threshold, check_room};
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
-use crate::machine::command::{Command, items, push_item};
-use crate::machine::extension::push_envelope;
+use crate::machine::command::{Command, HEAD_BYTES, items, push_item};
+use crate::machine::extension::{collection_marks, envelope};
 use crate::machine::keys::collections::args::Args;
 use crate::machine::keys::collections::text::Text;
 use crate::machine::keys::collections::{
@@ -26,40 +28,63 @@ static XADD: LazyLock<[u8; 2]> = LazyLock::new(|| id_of(NAME).expect("a stream c
 /// Leaves more ids than a machine can use.
 const ID_MAX: u64 = u64::MAX / 2;
 
-/// `XADD stream MAXLEN length_max id-0 fields`.
-pub(in crate::machine) struct Add<'a> {
-    pub(in crate::machine) stream: &'a [u8],
-    pub(in crate::machine) length_max: u64,
-    pub(in crate::machine) id: u64,
-    /// Names and values, as items.
-    pub(in crate::machine) fields: &'a [u8],
+/// Encodes the *adds* to one stream: `XADD stream MAXLEN length_max id-0 fields`, with the marks of a feature version.
+pub(in crate::machine) struct Adds<'a> {
+    /// One without a value.
+    add: Command<'a>,
+    length_max: u64,
+    /// The digits of `length_max`.
+    limit: Text,
+    last_id: u64,
 }
 
-impl Add<'_> {
-    pub(in crate::machine) fn encode_into(&self, out: &mut Vec<u8>) {
-        let (mut length_max, mut id) = (Text::new(), Text::new());
-        length_max.push_number(self.length_max, 1);
-        id.push_number(self.id, 1);
-        id.push(b'-');
-        id.push(b'0');
-        push_envelope(out, *XADD, self.stream, |value| {
-            push_item_with(value, |args| {
-                push_item(args, b"MAXLEN");
-                push_item(args, length_max.as_bytes());
-                push_item(args, id.as_bytes());
-                args.extend_from_slice(self.fields);
+impl<'a> Adds<'a> {
+    pub(in crate::machine) fn new(stream: &'a [u8], length_max: u64, last_id: u64, version: FeatureVersion) -> Self {
+        let (mut add, mut limit) = (envelope(*XADD, stream, b""), Text::new());
+        add.number |= collection_marks(&add, version).unwrap_or(0);
+        limit.push_number(length_max, 1);
+        Self { add, length_max, limit, last_id }
+    }
+
+    pub(in crate::machine) fn stream(&self) -> &'a [u8] {
+        self.add.key
+    }
+
+    pub(in crate::machine) fn length_max(&self) -> u64 {
+        self.length_max
+    }
+
+    pub(in crate::machine) fn last_id(&self) -> u64 {
+        self.last_id
+    }
+
+    /// Appends the next add. `fields` has names and values, as items.
+    #[inline]
+    pub(in crate::machine) fn push(&mut self, fields: &[u8], out: &mut Vec<u8>) {
+        self.last_id = self.last_id.saturating_add(1);
+        let start = out.len();
+        self.add.encode_into(out);
+        push_item_with(out, |args| {
+            push_item(args, b"MAXLEN");
+            push_item(args, self.limit.as_bytes());
+            push_item_with(args, |id| {
+                id.extend_from_slice(self.last_id.format_into(&mut NumBuffer::new()).as_bytes());
+                id.extend_from_slice(b"-0");
             });
+            args.extend_from_slice(fields);
         });
+        let head = Command { value: &out[start + self.add.encoded_len()..], ..self.add }.head();
+        out[start..start + HEAD_BYTES].copy_from_slice(&head);
     }
 }
 
-/// Returns the id in an encoded [`Add`].
+/// Returns the id in an [add](Adds).
 pub(in crate::machine) fn added_id(add: &Command<'_>) -> Option<u64> {
     spec_of(add).filter(|spec| spec.name == NAME)?;
     Some(StreamId::parse(items(add.arguments()).nth(2)?).ok()?.halves()[0])
 }
 
-/// Iterates over the last id of each run of [`Add`]s to one stream in an emit entry.
+/// Iterates over the last id of each run of adds to one stream in an emit entry.
 pub(in crate::machine) fn last_added_ids<'a>(emit: &Command<'a>) -> impl Iterator<Item = (&'a [u8], u64)> + use<'a> {
     let last_adds = emit.nested().coalesce(|add, next| if add.key == next.key { Ok(next) } else { Err((add, next)) });
     last_adds.filter_map(|add| Some((add.key, added_id(&add)?)))
@@ -79,7 +104,7 @@ pub(in crate::machine) fn last_id(keys: &Kv, slot: Slot, stream: &[u8]) -> Optio
     (last < ID_MAX).then_some(last)
 }
 
-/// Applies the [`Add`]s of an emit entry.
+/// Applies the adds of an emit entry.
 pub(in crate::machine) fn apply_all(keys: &mut Kv, at: At, emit: &Command<'_>) {
     let mut adds = emit.nested().enumerate().peekable();
     while let Some((position, add)) = adds.next() {
@@ -93,7 +118,7 @@ pub(in crate::machine) fn apply_all(keys: &mut Kv, at: At, emit: &Command<'_>) {
     }
 }
 
-/// Takes the next [`Add`]s that only continue a stream. The result is that of [`apply`] for each, but it finds the stream, writes
+/// Takes the next adds that only continue a stream. The result is that of [`apply`] for each, but it finds the stream, writes
 /// its counters and trims it once.
 fn apply_run<'a>(
     keys: &mut Kv,
@@ -126,7 +151,7 @@ fn apply_run<'a>(
     }
 }
 
-/// Returns the length limit, the id and the fields of an [`Add`], unless its stream also has a size limit.
+/// Returns the length limit, the id and the fields of an add, unless its stream also has a size limit.
 fn split<'a>(add: &Command<'a>) -> Option<(usize, StreamId, Args<'a>)> {
     let mut args = Args::of(add);
     args.next().filter(|word| *word == b"MAXLEN" && is_unlimited(add))?;
@@ -135,7 +160,7 @@ fn split<'a>(add: &Command<'a>) -> Option<(usize, StreamId, Args<'a>)> {
     Some((length_max, id, args))
 }
 
-/// Applies an [`Add`], and trims a stream that has reached the size limit. The leader has checked the id and the type. Should the
+/// Applies an add, and trims a stream that has reached the size limit. The leader has checked the id and the type. Should the
 /// log say otherwise, it raises the id or returns `None`.
 fn apply(keys: &mut Kv, at: At, add: &Command<'_>) -> Option<()> {
     let (before, mut args) = (keys.counts(), Args::of(add));
