@@ -10,6 +10,8 @@ pub(super) mod outcome;
 pub(super) mod record;
 mod replay;
 
+use core::fmt::NumBuffer;
+
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::command::{DUMP, DUMP_PART, SWITCH};
@@ -54,10 +56,10 @@ impl Journal {
         let (encoded, position) = record.encode();
         self.position = position;
         if record.has_input || outbox.used_bytes() <= PENDING_BYTES_MAX {
-            let (entry, time) = (record.entry().to_string(), (record.wall_ns / 1_000_000).to_string());
+            let (entry, mut time) = (record.entry().to_string(), NumBuffer::new());
             let fields = [
                 ("entry", entry.as_bytes()),
-                ("time", time.as_bytes()),
+                ("time", (record.wall_ns / 1_000_000).format_into(&mut time).as_bytes()),
                 ("user", record.user.unwrap_or_default().as_bytes()),
                 (FIELDS[1], record.input),
                 (FIELDS[0], encoded.as_slice()),

@@ -5,10 +5,10 @@ use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
 use crate::machine::command::push_item;
 use crate::machine::custom::body::Body;
-use crate::machine::custom::journal::outcome::Outcome;
+use crate::machine::custom::journal::outcome::{Outcome, Output};
 use crate::machine::custom::journal::record::{Position, Record};
 use crate::machine::custom::journal::{Journal, Switch, dump_file_of};
-use crate::machine::custom::outbox::OutputStream;
+use crate::machine::custom::outbox::{Outbox, OutputStream};
 use crate::machine::custom::outside::{HeldLeases, Outside};
 use crate::machine::custom::{MODULE, Machine};
 use crate::machine::keys::kv::digest_of_record;
@@ -79,7 +79,16 @@ impl Instance {
         result
     }
 
-    pub(in crate::machine::custom) fn replay(&mut self, record: &Record<'_>, version: u32) -> Outcome {
+    /// Runs a record. `reply` is scratch space.
+    ///
+    /// # Errors
+    /// The first output that differs, as it was recorded and as it is now.
+    pub(in crate::machine::custom) fn replay(
+        &mut self,
+        record: &Record<'_>,
+        version: u32,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), [String; 2]> {
         // A record after a fault shows that the instance was resumed.
         self.head.fault = None;
         self.extension.outbox.clear();
@@ -92,8 +101,11 @@ impl Instance {
             outside: Outside { wall_ns: record.wall_ns, leases: HeldLeases::Listed(&record.held_leases) },
         };
         let input = record.has_input.then_some(record.input);
-        let work = Work { timers_max: record.timers_max, input, user: record.user };
-        self.observe(entry, version, work, &mut Vec::new()).0
+        reply.clear();
+        let result =
+            self.execute(entry, version, Work { timers_max: record.timers_max, input, user: record.user }, reply);
+        let outputs = || outputs_of(result.as_ref().map(|()| &reply[..]), (&self.extension.outbox, 0), &notices);
+        if record.outcome.matches(outputs()) { Ok(()) } else { Err(record.outcome.difference(&Outcome::of(outputs()))) }
     }
 
     /// As [`Instance::execute`], and adds a record to the journal.
@@ -105,53 +117,50 @@ impl Instance {
         work: Work<'_>,
         reply: &mut Vec<u8>,
     ) -> Result<(), Rejection> {
-        let (at, key, wall_ns) = (entry.at, entry.key, entry.outside.wall_ns);
+        let Entry { at, key, notices, outside } = entry;
         let (age_ns, ended_leases) = (self.age(at.time), self.extension.leases.ended().to_vec());
-        let (outcome, result) = self.observe(entry, version, work, reply);
+        let (published, pending_bytes) = (notices.len(), self.extension.outbox.used_bytes());
+        let result = self.execute(Entry { at, key, notices: &mut *notices, outside }, version, work, reply);
         if let Some(journal) = &mut self.extension.journal {
+            let (outbox, reply) = (&mut self.extension.outbox, result.as_ref().map(|()| &reply[..]));
             let record = Record {
                 key,
                 previous: journal.position(),
                 entry: (at.id.epoch, at.id.index),
                 age_ns,
-                wall_ns,
+                wall_ns: outside.wall_ns,
                 version,
                 timers_max: work.timers_max,
                 user: work.user,
                 ended_leases,
                 held_leases: self.extension.leases.added().to_vec(),
-                outcome,
+                outcome: Outcome::of(outputs_of(reply, (outbox, pending_bytes), &notices[published..])),
                 has_input: work.input.is_some(),
                 input: work.input.unwrap_or_default(),
             };
-            journal.append(&record, &mut self.extension.outbox);
+            journal.append(&record, outbox);
         }
         result
     }
+}
 
-    /// As [`Instance::execute`], and collects the outputs.
-    fn observe(
-        &mut self,
-        entry: Entry<'_>,
-        version: u32,
-        work: Work<'_>,
-        reply: &mut Vec<u8>,
-    ) -> (Outcome, Result<(), Rejection>) {
-        let Entry { at, key, notices, outside } = entry;
-        let (published, pending_bytes) = (notices.len(), self.extension.outbox.used_bytes());
-        let result = self.execute(Entry { at, key, notices: &mut *notices, outside }, version, work, reply);
-        let mut outcome = Outcome::default();
-        match &result {
-            Ok(()) => outcome.record_reply(reply),
-            Err(Rejection::Full { .. }) => outcome.record_full(),
-            Err(_) => outcome.record_fault(),
+/// Iterates over the outputs of an entry. Its events are those in `outbox` after `pending_bytes`.
+fn outputs_of<'a>(
+    reply: Result<&'a [u8], &Rejection>,
+    (outbox, pending_bytes): (&'a Outbox, usize),
+    notices: &'a [Notice],
+) -> impl Iterator<Item = Output<'a>> + use<'a> {
+    let first = match reply {
+        Ok(reply) => Output::Reply(reply),
+        Err(Rejection::Full { .. }) => Output::Full,
+        Err(_) => Output::Fault,
+    };
+    let messages = notices.iter().filter_map(|notice| {
+        if let Notice::Publish { channel, payload } = notice {
+            Some(Output::Message { channel, payload })
+        } else {
+            None
         }
-        self.extension.outbox.events_after(pending_bytes).for_each(|event| outcome.record_event(event));
-        for notice in &notices[published..] {
-            if let Notice::Publish { channel, payload } = notice {
-                outcome.record_message(channel, payload);
-            }
-        }
-        (outcome, result)
-    }
+    });
+    core::iter::once(first).chain(outbox.events_after(pending_bytes).map(Output::Event)).chain(messages)
 }

@@ -4,6 +4,8 @@
 //! A record must fit in a log entry. So it has the digest of each output but only its beginning, and the outputs after
 //! [`OUTPUTS_MAX`] share one digest.
 
+use std::borrow::Cow;
+
 use serde::{Deserialize, Serialize};
 
 use crate::machine::custom::MODULE;
@@ -15,18 +17,33 @@ const EXCERPT_BYTES_MAX: usize = 256;
 
 /// The reply or what took its place, then the events, then the messages.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Outcome {
-    outputs: Vec<Excerpt>,
+pub(crate) struct Outcome<'a> {
+    #[serde(borrow)]
+    outputs: Vec<Excerpt<'a>>,
     later_digest: u64,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct Excerpt {
+struct Excerpt<'a> {
     kind: Kind,
     digest: u64,
     len: usize,
-    #[serde(with = "serde_bytes")]
-    start: Vec<u8>,
+    #[serde(borrow, with = "serde_bytes")]
+    start: Cow<'a, [u8]>,
+}
+
+/// One output of an entry.
+#[derive(Clone, Copy)]
+pub(in crate::machine::custom) enum Output<'a> {
+    Reply(&'a [u8]),
+    Full,
+    /// The reason is left out, as it may differ between sound builds.
+    Fault,
+    Event(Event<'a>),
+    Message {
+        channel: &'a [u8],
+        payload: &'a [u8],
+    },
 }
 
 /// The order is part of the format.
@@ -39,37 +56,27 @@ enum Kind {
     Message,
 }
 
-impl Outcome {
-    pub(crate) fn record_reply(&mut self, reply: &[u8]) {
-        self.push(Kind::Reply, digest_of_record(MODULE, b"", reply), [reply]);
+impl Outcome<'_> {
+    pub(in crate::machine::custom) fn of<'a>(mut outputs: impl Iterator<Item = Output<'a>>) -> Self {
+        let excerpts = outputs.by_ref().take(OUTPUTS_MAX).map(Output::excerpt).collect();
+        Self { outputs: excerpts, later_digest: digest_of_later(outputs) }
     }
 
-    pub(crate) fn record_full(&mut self) {
-        self.push(Kind::Full, 0, None);
-    }
-
-    /// The reason is left out, as it may differ between sound builds.
-    pub(crate) fn record_fault(&mut self) {
-        self.push(Kind::Fault, 0, None);
-    }
-
-    pub(in crate::machine::custom) fn record_event(&mut self, event: Event<'_>) {
-        let fields = event.fields().flat_map(|(name, value)| [&b" "[..], name, &b"="[..], value]);
-        self.push(Kind::Event, event.digest(0), core::iter::once(event.stream).chain(fields));
-    }
-
-    pub(crate) fn record_message(&mut self, channel: &[u8], payload: &[u8]) {
-        self.push(Kind::Message, digest_of_record(MODULE, channel, payload), [channel, &b" "[..], payload]);
+    /// Whether these are its outputs, by their digests. Cost: no allocation.
+    pub(in crate::machine::custom) fn matches<'o>(&self, mut outputs: impl Iterator<Item = Output<'o>>) -> bool {
+        let own = self.outputs.iter().map(|excerpt| (excerpt.kind, excerpt.digest));
+        own.eq(outputs.by_ref().take(OUTPUTS_MAX).map(Output::identity))
+            && self.later_digest == digest_of_later(outputs)
     }
 
     /// Describes the first output that differs, as it is here and in `other`.
-    pub(super) fn difference(&self, other: &Self) -> Option<[String; 2]> {
+    pub(in crate::machine::custom) fn difference(&self, other: &Outcome<'_>) -> [String; 2] {
         let len = self.outputs.len().max(other.outputs.len());
         if let Some(at) = (0..len).find(|at| self.outputs.get(*at) != other.outputs.get(*at)) {
-            return Some([self.describe(at), other.describe(at)]);
+            return [self.describe(at), other.describe(at)];
         }
         let describe = |digest: u64| format!("after {len} equal outputs, others with digest {digest:016x}");
-        (self.later_digest != other.later_digest).then(|| [self.later_digest, other.later_digest].map(describe))
+        [self.later_digest, other.later_digest].map(describe)
     }
 
     fn describe(&self, at: usize) -> String {
@@ -86,19 +93,48 @@ impl Outcome {
             Kind::Message => format!("message {number} {}{rest}", quoted(start)),
         }
     }
+}
 
-    fn push<'a>(&mut self, kind: Kind, digest: u64, parts: impl IntoIterator<Item = &'a [u8]>) {
-        if self.outputs.len() >= OUTPUTS_MAX {
-            self.later_digest = digest_of_record(MODULE, &self.later_digest.to_le_bytes(), &digest.to_le_bytes());
-            return;
+impl Output<'_> {
+    /// Returns its kind and its digest.
+    fn identity(self) -> (Kind, u64) {
+        match self {
+            Self::Reply(reply) => (Kind::Reply, digest_of_record(MODULE, b"", reply)),
+            Self::Full => (Kind::Full, 0),
+            Self::Fault => (Kind::Fault, 0),
+            Self::Event(event) => (Kind::Event, event.digest(0)),
+            Self::Message { channel, payload } => (Kind::Message, digest_of_record(MODULE, channel, payload)),
         }
-        let (mut len, mut start) = (0, Vec::<u8>::with_capacity(EXCERPT_BYTES_MAX / 2));
-        for part in parts {
-            start.extend_from_slice(&part[..part.len().min(EXCERPT_BYTES_MAX.saturating_sub(len))]);
-            len += part.len();
-        }
-        self.outputs.push(Excerpt { kind, digest, len, start });
     }
+
+    fn excerpt(self) -> Excerpt<'static> {
+        let (len, start) = match self {
+            Self::Reply(reply) => join(core::iter::once(reply)),
+            Self::Full | Self::Fault => (0, Cow::default()),
+            Self::Event(event) => {
+                let fields = event.fields().flat_map(|(name, value)| [&b" "[..], name, b"=", value]);
+                join(core::iter::once(event.stream).chain(fields))
+            }
+            Self::Message { channel, payload } => join([channel, b" ", payload].into_iter()),
+        };
+        let (kind, digest) = self.identity();
+        Excerpt { kind, digest, len, start }
+    }
+}
+
+/// Returns the length of all parts, and their beginning.
+fn join<'a>(parts: impl Iterator<Item = &'a [u8]>) -> (usize, Cow<'static, [u8]>) {
+    let (mut len, mut start) = (0, Vec::<u8>::with_capacity(EXCERPT_BYTES_MAX / 2));
+    parts.for_each(|part| {
+        start.extend_from_slice(&part[..part.len().min(EXCERPT_BYTES_MAX.saturating_sub(len))]);
+        len += part.len();
+    });
+    (len, Cow::Owned(start))
+}
+
+fn digest_of_later<'a>(outputs: impl Iterator<Item = Output<'a>>) -> u64 {
+    outputs
+        .fold(0, |earlier, output| digest_of_record(MODULE, &earlier.to_le_bytes(), &output.identity().1.to_le_bytes()))
 }
 
 /// Makes any bytes short, and safe for a terminal.

@@ -40,7 +40,8 @@ pub(crate) struct Record<'a> {
     pub(crate) ended_leases: Vec<Vec<u8>>,
     /// Those that the machine began to watch.
     pub(crate) held_leases: Vec<Vec<u8>>,
-    pub(crate) outcome: Outcome,
+    #[serde(borrow)]
+    pub(crate) outcome: Outcome<'a>,
     pub(crate) has_input: bool,
     #[serde(skip)]
     pub(crate) input: &'a [u8],

@@ -110,6 +110,8 @@ pub struct Replayer {
     pub version: Option<u32>,
     /// The Unix time of the last record to run.
     until: Option<Duration>,
+    /// Kept for its memory.
+    reply: Vec<u8>,
 }
 
 impl Replayer {
@@ -134,7 +136,7 @@ impl Replayer {
         };
         let (key, mut instance) = decoded.ok_or(ReplayError::NoInstance)?;
         let journal = instance.begin_replay().map(|it| (it.stream.clone(), Chain::new(&key, it.position())));
-        Ok(Self { machines: machines.clone(), key, instance, journal, version: None, until: None })
+        Ok(Self { machines: machines.clone(), key, instance, journal, version: None, until: None, reply: Vec::new() })
     }
 
     /// Prepares to read a journal from its start, through the Unix time `until`.
@@ -270,8 +272,8 @@ impl Replayer {
                 Ok(ControlFlow::Break(()))
             };
         }
-        let outcome = self.instance.replay(&record, self.version_for(&record)?);
-        if let Some([recorded, replayed]) = record.outcome.difference(&outcome) {
+        let version = self.version_for(&record)?;
+        if let Err([recorded, replayed]) = self.instance.replay(&record, version, &mut self.reply) {
             let fault = self.instance.problem().map(|reason| format!("\n  fault:    {}", printable(reason)));
             let (cause, fault) = (describe(&record), fault.unwrap_or_default());
             let lines = format!("{cause}\n  recorded: {recorded}\n  replayed: {replayed}{fault}");
