@@ -2,7 +2,7 @@
 //!
 //! | input | reply |
 //! |---|---|
-//! | `BUY account price quantity [ttl_ms]`, `SELL ...` | `ID NANOSECONDS ACCEPTED`, and `ORDER:PRICE:QUANTITY` for each fill |
+//! | `BUY account price quantity [expiry]`, `SELL ...` | `ID NANOSECONDS ACCEPTED`, and `ORDER:PRICE:QUANTITY` for each fill |
 //! | `CANCEL account order` | `ID NANOSECONDS CANCELLED` |
 //! | `OPEN account` | `ID NANOSECONDS OPENED`: only the calling user may use this new account |
 //! | `WATCH account` | `ID NANOSECONDS WATCHING`: the end of the lease `KEY:session:ACCOUNT` cancels its orders, and refuses more until the next `WATCH` |
@@ -14,14 +14,17 @@
 //! The book numbers its inputs, and that number is the id of the order. If its key has a hash tag, it appends each fill to
 //! the stream `KEY:fills`: the ids of the `buy` and `sell` orders, the `price` and the `quantity`.
 //!
+//! An `expiry` is a time to live in milliseconds. From 2^40 on it is a Unix time in milliseconds instead, such as that of the close.
+//!
 //! A level has the `side`, the `price` and the `quantity` that now rests there. A late consumer queries `DEPTH` with the positions of
 //! the streams, and follows the levels from there.
 //!
-//! Times are wall time. Version 2 had no maps, `PUBLISH` or `DEPTH`, and was limited to 32 MiB. Version 1 also used the age of the
+//! Times are wall time. Version 2 had no maps, `PUBLISH` or Unix times, and was limited to 32 MiB. Version 1 also used the age of the
 //! book as its time, and had no stream, `OPEN` or `WATCH`.
 
+use core::fmt::NumBuffer;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
 use std::io::Write as _;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -33,6 +36,8 @@ use serde::{Deserialize, Serialize};
 const POSITION_LIMIT: i64 = 1000;
 /// How far a consumer may fall behind.
 const EVENTS_KEPT: u64 = 100_000;
+/// An expiry from this on is a Unix time.
+const UNIX_EXPIRY_MIN: Duration = Duration::from_millis(1 << 40);
 /// The end of a session cancels so many orders in one log entry.
 const CANCELLED_AT_ONCE: usize = 128;
 /// The timer that goes on with that has this id plus the account. Those of orders are lower.
@@ -150,8 +155,8 @@ impl Machine for Book {
             if self.access.disconnected.contains(&account) {
                 self.cancel_all(context, account);
             }
-        } else if let Some(&Order { quantity, .. }) = self.orders.get(&id) {
-            self.reduce(context, id, quantity);
+        } else {
+            self.withdraw(context, id);
         }
     }
 
@@ -256,6 +261,7 @@ impl Book {
         self.digest.add(Item::Order(id, order), quantity.into());
         match numbers[3].map(Duration::from_millis) {
             Some(ttl) if context.version() == 1 => context.set_timer(id, ttl),
+            Some(time) if context.version() >= 3 && time >= UNIX_EXPIRY_MIN => context.set_timer_at(id, time),
             Some(ttl) => context.set_timer_at(id, context.wall_time() + ttl),
             None => {}
         }
@@ -264,29 +270,24 @@ impl Book {
         while let [Some(&(bid, buyer)), Some(&(ask, seller))] = self.queues.each_ref().map(|it| it.keys().next())
             && -bid >= ask
         {
-            let resting = buyer.min(seller);
-            if self.access.disconnected.contains(&self.orders[&resting].account) {
+            let [(resting_id, resting), new] = [buyer.min(seller), buyer.max(seller)].map(|id| (id, self.orders[&id]));
+            if self.access.disconnected.contains(&resting.account) {
                 // Its session has ended, and `cancel_all` has yet to reach it.
-                self.reduce(context, resting, self.orders[&resting].quantity);
+                self.withdraw(context, resting_id);
                 continue;
             }
-            let quantity = self.orders[&buyer].quantity.min(self.orders[&seller].quantity);
-            let price = self.orders[&resting].price;
-            let _ = write!(reply, " {resting}:{price}:{quantity}");
+            let (price, quantity) = (resting.price, resting.quantity.min(new.1.quantity));
+            let _ = write!(reply, " {resting_id}:{price}:{quantity}");
             if has_stream(context.version(), context.key()) {
-                append(context, 0, [("buy", &buyer), ("sell", &seller), ("price", &price), ("quantity", &quantity)]);
+                append_fill(context, [buyer, seller], price, quantity);
             }
-            for id in [buyer, seller] {
-                // The level of the new order is published once, at the end.
-                let reduce = if id == resting { Self::reduce } else { Self::reduce_silently };
-                let Order { side, account, .. } = reduce(self, context, id, quantity);
-                let bought = side.sign() * i64::from(quantity);
-                self.accounts.entry(account).or_default().position += bought;
-                self.digest.add(Item::Position(account), bought);
-            }
+            let level = self.fill(context, (resting_id, resting), quantity);
+            self.publish_level(context, resting, level);
+            self.fill(context, new, quantity);
         }
+        // The level of the new order is published once, at the end.
         if self.is_publishing && self.orders.contains_key(&id) {
-            self.publish_level(context, order);
+            self.publish_level(context, order, self.levels[side as usize][&order.rank()]);
         }
         Ok(())
     }
@@ -295,7 +296,7 @@ impl Book {
     fn cancel_all(&mut self, context: &mut Context<'_>, account: u32) {
         for _ in 0..if context.version() >= 3 { CANCELLED_AT_ONCE } else { usize::MAX } {
             let Some(id) = self.first_order_of(account) else { return };
-            self.reduce(context, id, self.orders[&id].quantity);
+            self.withdraw(context, id);
         }
         context.defer(SESSION_TIMER + u64::from(account));
     }
@@ -304,14 +305,23 @@ impl Book {
         self.by_account.range((account, 0)..=(account, u64::MAX)).next().map(|((_, id), ())| *id)
     }
 
-    fn publish_level(&self, context: &mut Context<'_>, order: Order) {
-        let quantity = self.levels[order.side as usize].get(&order.rank()).unwrap_or(&0);
-        append(context, 1, [("side", &order.side.name()), ("price", &order.price), ("quantity", quantity)]);
+    /// Publishes the quantity that now rests at the level of an order.
+    fn publish_level(&self, context: &mut Context<'_>, order: Order, quantity: u64) {
+        if !self.is_publishing {
+            return;
+        }
+        let mut texts = (NumBuffer::new(), NumBuffer::new());
+        let fields = [
+            (&b"side"[..], order.side.name().as_bytes()),
+            (b"price", order.price.format_into(&mut texts.0).as_bytes()),
+            (b"quantity", quantity.format_into(&mut texts.1).as_bytes()),
+        ];
+        context.append(1, &fields);
     }
 
     fn cancel(&mut self, context: &mut Context<'_>, account: u64, id: u64, reply: &mut Vec<u8>) -> Outcome {
-        let order = self.orders.get(&id).filter(|order| u64::from(order.account) == account).ok_or("unknown")?;
-        self.reduce(context, id, order.quantity);
+        self.orders.get(&id).filter(|order| u64::from(order.account) == account).ok_or("unknown")?;
+        self.withdraw(context, id);
         reply.extend(b" CANCELLED");
         Ok(())
     }
@@ -350,33 +360,36 @@ impl Book {
         owner.is_none_or(|owner| user == Some(owner.as_str()))
     }
 
-    /// Takes `quantity` off a resting order, and removes the order if nothing is left.
-    fn reduce(&mut self, context: &mut Context<'_>, id: u64, quantity: u32) -> Order {
-        let order = self.reduce_silently(context, id, quantity);
-        if self.is_publishing {
-            self.publish_level(context, order);
-        }
-        order
+    /// Removes an order, if it rests.
+    fn withdraw(&mut self, context: &mut Context<'_>, id: u64) {
+        let Some(order) = self.orders.remove(&id) else { return };
+        let level = self.reduce(context, (id, order), order.quantity, 0);
+        self.publish_level(context, order, level);
     }
 
-    fn reduce_silently(&mut self, context: &mut Context<'_>, id: u64, quantity: u32) -> Order {
-        let resting = self.orders.get_mut(&id).expect("the order rests");
-        resting.quantity -= quantity;
-        let order = *resting;
-        self.accounts.entry(order.account).or_default().open[order.side as usize] -= i64::from(quantity);
+    /// Trades `quantity` of a resting order. Returns what is left of its level.
+    fn fill(&mut self, context: &mut Context<'_>, (id, order): (u64, Order), quantity: u32) -> u64 {
+        let left = Order { quantity: order.quantity - quantity, ..order };
+        _ = if left.quantity == 0 { self.orders.remove(&id) } else { self.orders.insert(id, left) };
+        let bought = order.side.sign() * i64::from(quantity);
+        self.digest.add(Item::Position(order.account), bought);
+        self.reduce(context, (id, order), quantity, bought)
+    }
+
+    /// Takes `quantity` of an order off its account, its level and the indexes. Returns what is left of the level.
+    fn reduce(&mut self, context: &mut Context<'_>, (id, order): (u64, Order), quantity: u32, bought: i64) -> u64 {
+        let account = self.accounts.entry(order.account).or_default();
+        account.open[order.side as usize] -= i64::from(quantity);
+        account.position += bought;
         self.digest.add(Item::Order(id, order), -i64::from(quantity));
-        if order.quantity == 0 {
+        if quantity == order.quantity {
             self.by_account.remove(&(order.account, id));
-            self.orders.remove(&id);
             self.queues[order.side as usize].remove(&(order.rank(), id));
             context.cancel_timer(id);
         }
-        let level = self.levels[order.side as usize].entry(order.rank()).or_default();
-        *level -= u64::from(quantity);
-        if *level == 0 {
-            self.levels[order.side as usize].remove(&order.rank());
-        }
-        order
+        let Entry::Occupied(mut level) = self.levels[order.side as usize].entry(order.rank()) else { return 0 };
+        *level.get_mut() -= u64::from(quantity);
+        if *level.get() == 0 { level.remove() } else { *level.get() }
     }
 }
 
@@ -431,16 +444,15 @@ fn has_stream(version: u32, key: &[u8]) -> bool {
     version >= 2 && from_brace.skip(1).position(|byte| *byte == b'}').is_some_and(|length| length > 0)
 }
 
-fn append<const N: usize>(context: &mut Context<'_>, stream: usize, values: [(&str, &dyn Display); N]) {
-    let mut fields = values.map(|(name, _)| (name.as_bytes(), &b""[..]));
-    let mut buffers = [[0_u8; 20]; N];
-    for ((field, buffer), (_, value)) in fields.iter_mut().zip(&mut buffers).zip(values) {
-        let mut free = &mut buffer[..];
-        let _ = write!(free, "{value}");
-        let length = 20 - free.len();
-        field.1 = &buffer[..length];
-    }
-    context.append(stream, &fields);
+fn append_fill(context: &mut Context<'_>, [buyer, seller]: [u64; 2], price: u32, quantity: u32) {
+    let mut texts = (NumBuffer::new(), NumBuffer::new(), NumBuffer::new(), NumBuffer::new());
+    let fields = [
+        (&b"buy"[..], buyer.format_into(&mut texts.0).as_bytes()),
+        (b"sell", seller.format_into(&mut texts.1).as_bytes()),
+        (b"price", price.format_into(&mut texts.2).as_bytes()),
+        (b"quantity", quantity.format_into(&mut texts.3).as_bytes()),
+    ];
+    context.append(0, &fields);
 }
 
 type Numbers = [Option<u64>; 4];

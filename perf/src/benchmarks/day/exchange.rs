@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use quorate::cli::events;
@@ -170,10 +170,9 @@ impl Exchange {
     pub(super) fn close(&mut self, count: u32) -> Result<(Window, Duration)> {
         let of_bursts = (self.best_rate, self.order_ns);
         // The best rate is far above the usual one on a host that steals time.
-        let close = Instant::now() + Duration::from_secs_f64(2.0 + 4.0 * f64::from(count) / self.best_rate);
-        self.send(count, |number| {
-            orders::expiring(number, close.saturating_duration_since(Instant::now()).as_millis())
-        })?;
+        let delay = Duration::from_secs_f64(2.0 + 4.0 * f64::from(count) / self.best_rate);
+        let (close, unix_ms) = (Instant::now() + delay, (UNIX_EPOCH.elapsed()? + delay).as_millis());
+        self.send(count, |number| orders::expiring(number, unix_ms))?;
         (self.best_rate, self.order_ns) = of_bursts;
         ensure!(Instant::now() + LEAD_TIME < close, "the orders of the day were not placed before the close");
         let (mut asker, mut spent) = (self.nodes.connect(self.leader)?, Duration::ZERO);

@@ -8,9 +8,9 @@ pub(super) fn resting(number: u32) -> String {
     format!("SELL {} {} 1", 10 + number / ORDERS_PER_ACCOUNT, 200 + number % 1_000)
 }
 
-/// Returns a bid that never trades, and expires after `ttl_ms`.
-pub(super) fn expiring(number: u32, ttl_ms: u128) -> String {
-    format!("BUY {} {} 1 {ttl_ms}", 10 + number / ORDERS_PER_ACCOUNT, 1 + number % 90)
+/// Returns a bid that never trades, and expires at this Unix time.
+pub(super) fn expiring(number: u32, unix_ms: u128) -> String {
+    format!("BUY {} {} 1 {unix_ms}", 10 + number / ORDERS_PER_ACCOUNT, 1 + number % 90)
 }
 
 /// Returns orders without end that leave the book at its size. Two thirds trade with each other. The others rest anywhere in it,
