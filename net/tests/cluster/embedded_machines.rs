@@ -7,7 +7,7 @@ mod saving;
 
 use std::ops::RangeInclusive;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -24,6 +24,10 @@ use crate::daemons::{Cluster, DEADLINE, Shape, until};
 use crate::leases::{field, granted, text};
 use crate::resp::Reply;
 use crate::stopping::ask;
+
+/// The timers of the input `backlog`. They are slow while [`IS_BACKLOG_SLOW`], so that it lasts longer than any request.
+const BACKLOG: RangeInclusive<u64> = 1_000_000..=1_200_000;
+static IS_BACKLOG_SLOW: AtomicBool = AtomicBool::new(false);
 
 /// Counts its inputs, in steps of its version. Some inputs make it misbehave.
 struct Tally<const FIRST: u32, const LAST: u32> {
@@ -47,6 +51,7 @@ impl<const FIRST: u32, const LAST: u32> Machine for Tally<FIRST, LAST> {
             b"publish" => _ = context.publish(b"tally", self.count.to_string().as_bytes()),
             b"grow" => self.bytes += 1 << 30,
             b"burst" => (0..=5000).for_each(|id| context.set_timer(id, Duration::ZERO)),
+            b"backlog" => BACKLOG.for_each(|id| context.set_timer(id, Duration::ZERO)),
             b"now" => return reply.extend(context.now().as_millis().to_string().bytes()),
             b"later" => context.set_timer(1000, Duration::from_millis(300)),
             _ => self.count += u64::from(context.version()),
@@ -56,6 +61,9 @@ impl<const FIRST: u32, const LAST: u32> Machine for Tally<FIRST, LAST> {
 
     fn on_timer(&mut self, _context: &mut Context<'_>, id: u64) {
         self.count += id;
+        if BACKLOG.contains(&id) && id.is_multiple_of(16) && IS_BACKLOG_SLOW.load(Ordering::Relaxed) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     fn query(&self, _input: &[u8], reply: &mut Vec<u8>) {
@@ -250,6 +258,26 @@ fn no_input_runs_ahead_of_a_due_timer() {
     for (node, key) in nodes.iter().zip(["a", "b", "c"]) {
         assert_eq!(input(&node.handle(), key, "burst"), Ok("0".into()));
         assert_eq!(input(&node.handle(), key, ""), Ok(((0..=5000).sum::<u64>() + 1).to_string()));
+    }
+}
+
+#[test]
+fn the_timers_that_hold_up_a_handle_do_not_hold_up_other_clients_of_the_slot() {
+    let (cluster, nodes) = start_three(&tally::<1, 1>());
+    for (id, node) in (1..).zip(&nodes) {
+        let (handle, key) = (node.handle(), format!("{{a}}{id}"));
+        IS_BACKLOG_SLOW.store(true, Ordering::Relaxed);
+        assert_eq!(input(&handle, &key, "backlog"), Ok("0".into()));
+        let waiting = handle.submit_call(&Call::new(key.as_bytes(), "tally", b"")).unwrap();
+        let later = handle.submit(&Submission::new(Command { value: b"later", ..Command::new(Op::Set, b"{a}") }));
+        // At least the last of them arrives after the handle's writes.
+        (0..3).for_each(|_| assert_eq!(ask(&cluster, id, "SET {a} meanwhile"), Reply::ok()));
+        assert!(!waiting.is_ready() && !later.as_ref().unwrap().is_ready(), "node {id}");
+        IS_BACKLOG_SLOW.store(false, Ordering::Relaxed);
+        let count = (BACKLOG.sum::<u64>() + 1).to_string();
+        assert_eq!(waiting.wait().unwrap().bytes(), Some(count.as_bytes()));
+        later.unwrap().wait().unwrap();
+        assert_eq!(ask(&cluster, id, "GET {a}"), Reply::bulk("later"));
     }
 }
 

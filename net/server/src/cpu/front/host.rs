@@ -1,5 +1,6 @@
 //! Performs the outputs of the shard, and delivers responses to their origins.
 
+use std::num::NonZeroU32;
 use std::ops::ControlFlow;
 
 use quorate_client::wire::fragments::encode_append_head;
@@ -199,7 +200,9 @@ impl Host<Origin> for Front {
                 u32::try_from(number).ok()?.try_into().ok()
             }
             Origin::Cpu { connection, .. } => connection,
-            Origin::Handle(_) | Origin::Feed { .. } | Origin::Listing | Origin::Loaded { .. } => None,
+            // The handles of a node keep one order, as if they shared a connection.
+            Origin::Handle(_) => Some(NonZeroU32::MAX),
+            Origin::Feed { .. } | Origin::Listing | Origin::Loaded { .. } => None,
         }
     }
 
