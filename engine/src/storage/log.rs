@@ -361,6 +361,12 @@ impl Log {
         self.owner
     }
 
+    /// Changes the log's owner id. Cost: O(pages).
+    pub(crate) fn set_owner(&mut self, pool: &mut Pool, owner: u32) {
+        self.owner = owner;
+        self.pages.iter().for_each(|page| pool.set_owner(page.run(), owner));
+    }
+
     /// Returns the entry directly before the first one. It is not in the log.
     #[must_use]
     pub const fn base(&self) -> EntryId {

@@ -5,7 +5,7 @@ use quorate_engine::scheduler::{self, Backlog, Job};
 use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::testing::disk::MemoryDisk;
 use quorate_engine::wal::backup::GroupBackup;
-use quorate_engine::wal::{Batch, Disk, Limits, Mode, Writer};
+use quorate_engine::wal::{Batch, Disk, Limits, Mode, Recovery, Writer};
 
 use crate::support::{A, G, config, warm};
 use crate::wal::Wal;
@@ -81,6 +81,41 @@ fn a_checkpoint_keeps_up_with_large_entries_on_the_least_budget() {
         }
     }
     panic!("the first file is still there");
+}
+
+#[test]
+fn a_backlog_of_entries_is_copied_in_slices_although_more_arrive() {
+    const SLICE_LEN: usize = 8;
+    for arriving_len in [0, SLICE_LEN / 2, 4 * SLICE_LEN] {
+        let mut cluster = warm(config());
+        let mut wal = Wal::start(&mut cluster, Mode::Sync, Limits { slice_bytes: VALUE.len(), ..Limits::default() });
+        wal.finish_checkpoint(&mut cluster, 4096);
+        let (mut key_count, first_keys) = (0, cluster.engine(A).key_count());
+        let mut write = |cluster: &mut Cluster, len: usize| {
+            (key_count..key_count + len).for_each(|key| _ = cluster.set(format!("key {key}").as_bytes(), &VALUE));
+            key_count += len;
+        };
+        write(&mut cluster, KEY_COUNT);
+        cluster.settle();
+        let mut turn_count = 1;
+        while wal.end_turn(&mut cluster) == 0 {
+            assert!(wal.recorder.wake_at(&wal.versions).is_some_and(|at| at <= cluster.now()), "it stays due");
+            write(&mut cluster, arriving_len);
+            cluster.settle();
+            turn_count += 1;
+            assert!(turn_count < KEY_COUNT, "it does not end");
+        }
+        assert!(turn_count >= KEY_COUNT / (SLICE_LEN + arriving_len), "{turn_count} turns");
+        assert!(key_count <= 2 * KEY_COUNT + arriving_len, "{key_count} entries");
+        // The next batch has the commit index.
+        cluster.run_for(10);
+        cluster.set(b"key 0", b"");
+        cluster.settle();
+        assert!(wal.end_turn(&mut cluster) > 0);
+        let mut recovery = Recovery::default();
+        recovery.read(&mut wal.disk, &config().build().unwrap(), |_| true).unwrap();
+        assert_eq!(recovery.key_count(), first_keys + key_count);
+    }
 }
 
 #[test]

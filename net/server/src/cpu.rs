@@ -190,7 +190,7 @@ impl Cpu {
 
     /// Reads and verifies its saved groups. Returns how many keys they have.
     pub(crate) fn load_saved(&mut self, found: &Found) -> Result<usize, LoadError> {
-        self.wal.load(&self.front.env, &self.shard, found)
+        self.wal.load(&self.front.env, &mut self.shard, found)
     }
 
     /// Notes that its loop has ended in a panic. Nothing but [`Cpu::save`] may follow.

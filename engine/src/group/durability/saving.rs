@@ -3,6 +3,7 @@
 //! The role is not saved. A leader or candidate resumes as a follower without a leader, and never begins its epoch
 //! again.
 
+use core::ops::RangeInclusive;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,7 @@ use crate::group::leader::Synced;
 use crate::group::{Group, Role, Shared, Tenure};
 use crate::machine::custom::Instances;
 use crate::machine::snapshot::{Damaged, SnapshotSender};
+use crate::storage::replica::Replica;
 use crate::storage::wal::backup::Floors;
 use crate::storage::wal::record::{Beginning, Head};
 use crate::storage::wal::replay::Replayed;
@@ -66,12 +68,12 @@ pub(crate) struct Marks {
     commit: LogIndex,
 }
 
-/// A group that was read from a log.
+/// A group that was read from a log. `R` is a [`Replica`] once its entries are in the pool.
 #[derive(Debug)]
-pub(crate) struct SavedGroup {
+pub(crate) struct SavedGroup<R = Replayed> {
     pub(crate) id: GroupId,
     pub(crate) description: Description,
-    pub(crate) replica: Replayed,
+    pub(crate) replica: R,
     pub(crate) is_sound: bool,
 }
 
@@ -153,11 +155,23 @@ impl Group {
         self.condition() == Some(Condition::Torn) || (self.has_wrong_state() && self.config.members.len() == 1)
     }
 
-    pub(crate) fn record_entries(&mut self, pool: &Pool, batch: &mut Batch) {
-        let after = self.replica.recorded.expect("a checkpoint has begun");
-        let head = Head::Entries { group: self.id(), after, commit: self.replica.commit };
-        batch.push(&head, |out| self.copy_entries(pool, after, out));
-        self.set_recorded(true);
+    pub(crate) fn unrecorded_bytes(&self, pool: &Pool) -> usize {
+        self.replica.recorded.map_or(0, |recorded| self.replica.log.bytes_after(pool, recorded))
+    }
+
+    /// Records as many new entries as fit `bytes_max`, but at least one if there are any. Returns their bytes.
+    pub(crate) fn record_entries(&mut self, pool: &Pool, bytes_max: usize, batch: &mut Batch) -> usize {
+        let (after, log) = (self.replica.recorded.expect("a checkpoint has begun"), &self.replica.log);
+        let is_whole = bytes_max == usize::MAX || after == log.last();
+        let last =
+            if is_whole { log.last() } else { log.slices(pool, after.next()..=log.last(), bytes_max).last_index() };
+        self.replica.recorded = Some(last);
+        let head = Head::Entries { group: self.id(), after, commit: self.replica.commit.min(last) };
+        batch.push(&head, |out| {
+            let start = out.len();
+            self.copy_entries(pool, after.next()..=last, out);
+            out.len() - start
+        })
     }
 
     pub(crate) fn record_description(&self, shared: &Shared, now: Instant, batch: &mut Batch) {
@@ -189,7 +203,7 @@ impl Group {
         batch.push(&Head::Begin(self.id(), beginning), |out| {
             // Growing would copy the buffer. The second half is for the records that follow, and is not resident until then.
             out.reserve(2 * self.replica.log.bytes_after(pool, base.1));
-            self.copy_entries(pool, base.1, out);
+            self.copy_entries(pool, base.1.next()..=log.last(), out);
         });
         self.set_recorded(true);
     }
@@ -242,12 +256,10 @@ impl Group {
     }
 
     /// Makes a new group the saved one.
-    ///
-    /// # Panics
-    /// If the log has no room: see [`Replayed::count_segments`].
-    pub(crate) fn resume(&mut self, shared: &mut Shared, now: Instant, saved: SavedGroup, heir: Heir) {
-        let SavedGroup { description: Description { terms, update, granted }, replica, is_sound, .. } = saved;
-        self.replica = replica.into_replica(self.replica.log.owner(), &mut shared.pool).expect("it was fitted");
+    pub(crate) fn resume(&mut self, shared: &mut Shared, now: Instant, saved: SavedGroup<Replica>, heir: Heir) {
+        let SavedGroup { description: Description { terms, update, granted }, mut replica, is_sound, .. } = saved;
+        replica.log.set_owner(&mut shared.pool, self.replica.log.owner());
+        self.replica = replica;
         shared.used_bytes += self.replica.state.used_bytes();
         shared.memory.exempt(self.replica.state.used_bytes());
         if heir.is_same_incarnation {
@@ -285,13 +297,11 @@ impl Group {
         }
     }
 
-    fn copy_entries(&self, pool: &Pool, after: LogIndex, out: &mut Vec<u8>) {
-        let last = if planted::is(resuming::TAIL_NOT_SAVED) { self.replica.commit } else { self.replica.log.last() };
-        if after < last {
-            self.replica
-                .log
-                .slices(pool, after.next()..=last, usize::MAX)
-                .for_each(|slice| out.extend_from_slice(slice));
+    fn copy_entries(&self, pool: &Pool, range: RangeInclusive<LogIndex>, out: &mut Vec<u8>) {
+        let (first, last) = range.into_inner();
+        let last = if planted::is(resuming::TAIL_NOT_SAVED) { self.replica.commit.min(last) } else { last };
+        if first <= last {
+            self.replica.log.slices(pool, first..=last, usize::MAX).for_each(|slice| out.extend_from_slice(slice));
         }
     }
 }

@@ -10,6 +10,7 @@
 //! A file is replaced when it exceeds [`Limits::file_bytes`] and twice the state. Its checkpoint is a background job. The further
 //! that lags behind the entries, the larger are its share of the thread and its shortest chunk.
 
+mod backlog;
 mod lag;
 mod track;
 
@@ -17,6 +18,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 use std::io;
 
+use self::backlog::EntryBacklog;
 use self::lag::LagMeter;
 use self::track::{Change, Track};
 use super::{Batch, Disk, End, Log, Mode, Writer};
@@ -85,6 +87,7 @@ pub struct Recorder {
     is_listing_stale: bool,
     checkpoints: Checkpoints,
     next: Batch,
+    backlog: EntryBacklog,
     flight: Flight,
     lag: LagMeter,
     /// When a slow disk gets an empty batch, to measure it.
@@ -146,7 +149,7 @@ impl Recorder {
     pub fn start(
         (engine, versions): (&mut Engine, &mut Versions),
         (mode, limits): (Mode, Limits),
-        Log { end, has_groups, is_checkpointing }: Log,
+        Log { end, has_groups, is_checkpointing, .. }: Log,
     ) -> Self {
         for position in 0..engine.groups().len() {
             let (group, _) = engine.group_mut(position);
@@ -170,6 +173,7 @@ impl Recorder {
             is_listing_stale: true,
             checkpoints: Checkpoints { due, replace_file: is_checkpointing, ..Checkpoints::default() },
             next,
+            backlog: EntryBacklog::new(SLICES_PER_BATCH * limits.slice_bytes),
             flight: Flight::Idle { since: Instant(0), spare: Batch::default(), had_records: false },
             lag: LagMeter::default(),
             probe_at: None,
@@ -200,7 +204,8 @@ impl Recorder {
         match self.flight {
             Flight::Idle { .. } => {
                 let is_due = self.batch_at(versions).is_some_and(|at| at <= now);
-                is_due.then(|| self.seal(engine, versions, now))
+                let is_ready = is_due && self.backlog.advance(engine, &self.tracks, &self.changed, &mut self.next);
+                is_ready.then(|| self.seal(engine, versions, now))
             }
             Flight::Writing { since, .. } => {
                 let shared = engine.shared_mut();

@@ -17,6 +17,7 @@ use crate::group::{Description, SavedGroup};
 use crate::machine::leases::renewals::{self, Renewals};
 use crate::machine::state::State;
 use crate::shard::versions::{SavedVersions, Versions};
+use crate::storage::replica::Replica;
 use crate::storage::wal::files::{Disk, End, WRONG_CHECKSUM, read_batches};
 use crate::storage::wal::record::{Head, visit_records};
 use crate::storage::wal::replay::Replayed;
@@ -26,6 +27,8 @@ use crate::util::flat::FlatMap;
 #[derive(Debug, Default)]
 pub struct Recovery {
     groups: Vec<SavedGroup>,
+    /// The groups whose entries are in the engine's pool.
+    staged: Vec<SavedGroup<Replica>>,
     versions: Vec<SavedVersions>,
     log: Log,
 }
@@ -35,6 +38,8 @@ pub struct Recovery {
 pub struct Log {
     /// Where it ends.
     pub end: End,
+    /// What follows that.
+    pub tail: Tail,
     /// Whether it has the groups of the engine, which has resumed from it.
     pub(crate) has_groups: bool,
     /// Whether it has an earlier file that a checkpoint must make obsolete.
@@ -44,7 +49,7 @@ pub struct Log {
 impl Default for Log {
     /// One that [`Writer::create`](super::Writer::create) has left.
     fn default() -> Self {
-        Self { end: End::EMPTY, has_groups: false, is_checkpointing: false }
+        Self { end: End::EMPTY, tail: Tail::Clean, has_groups: false, is_checkpointing: false }
     }
 }
 
@@ -107,7 +112,7 @@ impl Recovery {
             self.groups.push(group.finish(*id, settings)?);
         }
         self.versions.push(log.versions);
-        self.log = Log { end, has_groups: !self.groups.is_empty(), is_checkpointing: has_two_files };
+        self.log = Log { end, tail, has_groups: !self.groups.is_empty(), is_checkpointing: has_two_files };
         Ok((end, tail))
     }
 
@@ -119,10 +124,22 @@ impl Recovery {
         if self.groups.is_empty() { Ok(()) } else { engine.fit_saved(&mut self.groups) }
     }
 
+    /// Copies its entries into the log memory of the engine that it [fits](Recovery::fit). That takes milliseconds, so call it before
+    /// the engine's first turn. The engine must append nothing until [`Recovery::resume`] or [`Recovery::discard`].
+    pub fn stage(&mut self, engine: &mut Engine) {
+        self.staged.extend(self.groups.drain(..).map(|group| engine.stage_group(group)));
+    }
+
+    /// Returns the log memory to the engine that has [staged](Recovery::stage) it, which frees the keys in slices.
+    pub fn discard(self, engine: &mut Engine) {
+        self.staged.into_iter().for_each(|group| engine.discard_staged(group.replica));
+    }
+
     /// Returns how many keys it holds.
     #[must_use]
     pub fn key_count(&self) -> usize {
-        self.groups.iter().map(|group| group.replica.key_count()).sum()
+        let staged = self.staged.iter().map(|group| group.replica.state.key_count());
+        self.groups.iter().map(|group| group.replica.key_count()).chain(staged).sum()
     }
 
     pub(crate) fn into_groups(self) -> Vec<SavedGroup> {
@@ -137,8 +154,9 @@ impl Recovery {
 
     /// Loads the recovered state into the engine that it [fits](Recovery::fit), before any message or configuration
     /// update. The core must have confirmed that the log is this node's latest.
-    pub fn resume(self, engine: &mut Engine, versions: &mut Versions, now: Instant, heir: Heir) {
-        engine.resume_groups(now, self.groups, heir);
+    pub fn resume(mut self, engine: &mut Engine, versions: &mut Versions, now: Instant, heir: Heir) {
+        self.stage(engine);
+        engine.resume_groups(now, self.staged, heir);
         versions.resume_saved(engine, now, self.versions, heir);
     }
 }

@@ -76,6 +76,10 @@ impl Batch {
         &self.bytes[HEADER_BYTES..]
     }
 
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve(bytes);
+    }
+
     /// Takes back the records that follow the first `records_bytes`.
     pub(crate) fn truncate(&mut self, records_bytes: usize) {
         self.bytes.truncate(HEADER_BYTES + records_bytes);

@@ -89,8 +89,14 @@ impl Writer {
     /// Continues a log where it was read to. Its last batch is written again, as it may have come from the page cache only.
     /// Its [`Tail`] is erased.
     pub fn open(disk: &mut impl Disk, end: End) -> io::Result<Self> {
+        Self::open_before(disk, end, Tail::Torn)
+    }
+
+    /// As [`Writer::open`], for a log whose tail is known. A clean one has megabytes of zeros, which are not read again.
+    pub fn open_before(disk: &mut impl Disk, end: End, tail: Tail) -> io::Result<Self> {
         let End { file, batch: [start, offset] } = end;
-        Self::erase_tail(disk, end)?;
+        // Even a clean tail may begin with the reference to a file without records.
+        Self::erase_tail(disk, end, if tail == Tail::Clean { offset + BLOCK } else { u64::MAX })?;
         if !planted::is(durability::PAGE_CACHE_TRUSTED) {
             let mut batch = vec![0; usize::try_from(offset - start).map_err(io::Error::other)?];
             disk.read(file, start, &mut batch)?;
@@ -136,9 +142,9 @@ impl Writer {
         self.end
     }
 
-    fn erase_tail(disk: &mut impl Disk, end: End) -> io::Result<()> {
+    fn erase_tail(disk: &mut impl Disk, end: End, blank_from: u64) -> io::Result<()> {
         let mut block = [0; BLOCK_BYTES];
-        for offset in (end.offset()..disk.len(end.file)? / BLOCK * BLOCK).step_by(BLOCK_BYTES) {
+        for offset in (end.offset()..blank_from.min(disk.len(end.file)? / BLOCK * BLOCK)).step_by(BLOCK_BYTES) {
             disk.read(end.file, offset, &mut block)?;
             if !is_blank(&block) {
                 disk.write(end.file, offset, &[0; BLOCK_BYTES])?;

@@ -236,6 +236,10 @@ impl Pool {
         Some(Run { head, segments })
     }
 
+    pub(crate) fn set_owner(&mut self, run: Run, owner: u32) {
+        self.runs[run.head as usize].owner = owner;
+    }
+
     /// Takes a run back. Readers notice from here on.
     pub(crate) fn free(&mut self, run: Run) {
         self.is_changing = true;

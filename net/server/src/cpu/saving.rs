@@ -28,8 +28,9 @@ pub(crate) enum Wal {
 
 impl Wal {
     /// Reads and verifies its groups. Returns how many keys they have.
-    pub(crate) fn load(&mut self, env: &Env, shard: &Shard, found: &Found) -> Result<usize, LoadError> {
-        let recovery = found.read(&env.facts, env.id, shard.engine())?;
+    pub(crate) fn load(&mut self, env: &Env, shard: &mut Shard, found: &Found) -> Result<usize, LoadError> {
+        let mut recovery = found.read(&env.facts, env.id, shard.engine())?;
+        recovery.stage(shard.engine_mut());
         let keys = recovery.key_count();
         env.shared.memory.record_catching_up(clock::now());
         *self = Self::Loaded(Box::new(recovery));
@@ -40,16 +41,18 @@ impl Wal {
     pub(crate) fn resume(&mut self, env: &Env, shard: &mut Shard) {
         let Verdict { heir, stamp } = *env.shared.wal.get().expect("it is set before the CPUs hear of the incarnation");
         let mut log = Log::default();
-        if matches!(self, Self::Loaded(_)) {
+        if let Self::Loaded(loaded) = core::mem::take(self) {
             env.shared.memory.record_catching_up(clock::now());
-        }
-        if let (Wal::Loaded(loaded), Some(heir)) = (core::mem::take(self), heir) {
-            log = loaded.log();
-            shard.resume(env.now, *loaded, heir);
+            if let Some(heir) = heir {
+                log = loaded.log();
+                shard.resume(env.now, *loaded, heir);
+            } else {
+                loaded.discard(shard.engine_mut());
+            }
         }
         request_purge();
         let Some(mode) = env.facts.settings.wal_mode() else { return };
-        match WriterThread::start(env.id, &env.shared, disk(env, stamp), log.end) {
+        match WriterThread::start(env.id, &env.shared, disk(env, stamp), log) {
             Ok(thread) => {
                 shard.start_recording(mode, Limits::default(), log);
                 *self = Self::Recording(thread);

@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 use quorate_engine::ids::CpuId;
-use quorate_engine::wal::{Batch, End, Writer};
+use quorate_engine::wal::{Batch, Log, Writer};
 
 use super::disk::FileDisk;
 use crate::context::Shared;
@@ -27,7 +27,7 @@ pub(crate) struct WriterThread {
 
 impl WriterThread {
     /// Returns when all that was read from the log is durable.
-    pub(crate) fn start(cpu: CpuId, shared: &Arc<Shared>, disk: FileDisk, end: End) -> io::Result<Self> {
+    pub(crate) fn start(cpu: CpuId, shared: &Arc<Shared>, disk: FileDisk, log: Log) -> io::Result<Self> {
         let ((batches, to_write), (tell_synced, synced)) = (bounded(1), bounded(1));
         let (shared, watcher) = (Arc::clone(shared), Arc::clone(shared));
         let is_full = Arc::new(AtomicBool::new(false));
@@ -37,7 +37,7 @@ impl WriterThread {
             watcher.exchange.wake_cpu(cpu);
             !watcher.stop.phase().refuses_work()
         });
-        let mut writer = Writer::open(&mut disk, end)?;
+        let mut writer = Writer::open_before(&mut disk, log.end, log.tail)?;
         let thread = scheduler::spawn(&format!("wal-{cpu}"), move || {
             let _guard = shared.panic_guard();
             let written = to_write.into_iter().try_for_each(|mut batch: Batch| {

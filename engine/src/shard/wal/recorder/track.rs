@@ -114,7 +114,7 @@ impl Track {
         }
         let (marks, saved) = (group.marks(), self.marks.replace(group.marks()));
         if group.has_unrecorded_entries() || saved.is_none_or(|saved| marks.has_other_log_than(saved)) {
-            group.record_entries(&shared.pool, batch);
+            group.record_entries(&shared.pool, usize::MAX, batch);
         }
         let has_other_terms = saved.is_none_or(|saved| marks.has_other_terms_than(saved));
         if self.replica == Recorded::Current && has_other_terms {
@@ -123,6 +123,13 @@ impl Track {
         } else if self.replica == Recorded::Current && saved.is_some_and(|saved| marks.has_other_renewals_than(saved)) {
             self.record_renewals(group, false, batch);
         }
+    }
+
+    /// Returns the bytes of its new entries, if a batch may get them in parts. Should the replica be replaced between two parts, the
+    /// log keeps the earlier ones with the terms that it has. So those must be the terms under which they were appended.
+    pub(super) fn divisible_bytes(&self, group: &Group, shared: &Shared) -> usize {
+        let has_same_terms = || self.marks.is_some_and(|saved| !group.marks().has_other_terms_than(saved));
+        if group.has_unrecorded_entries() && has_same_terms() { group.unrecorded_bytes(&shared.pool) } else { 0 }
     }
 
     /// Whether a checkpoint would replace the last sound state of the group, or the last snapshot of an instance.

@@ -120,7 +120,8 @@ fn a_restart_at_any_step_of_beginning_a_file_and_a_later_power_cut_lose_nothing_
         let _ = writer.append(&mut disk, &mut next);
         disk.restart();
         let (mut expected, end) = read(&mut disk).unwrap();
-        Writer::open(&mut disk, end).unwrap().append(&mut disk, &mut batch(4, 10)).unwrap();
+        let tail = tail(&mut disk);
+        Writer::open_before(&mut disk, end, tail).unwrap().append(&mut disk, &mut batch(4, 10)).unwrap();
         disk.cut_power(&mut Rng::with_seed(seed));
         expected.push(4);
         assert_eq!(read(&mut disk).unwrap().0, expected, "{changes}");
@@ -183,7 +184,7 @@ fn repeated_power_cuts_are_never_taken_for_damage() {
             let (end, _, tail) = read_batches(&mut disk, |_| Ok(())).unwrap();
             assert_ne!(tail, Tail::Damaged);
             torn_count += usize::from(tail == Tail::Torn);
-            writer = Writer::open(&mut disk, end).unwrap();
+            writer = Writer::open_before(&mut disk, end, tail).unwrap();
         }
     }
     assert!(torn_count > 50, "{torn_count}");

@@ -119,7 +119,7 @@ impl Sim {
         }
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
         node.shard.as_mut().expect("it has started").start_recording(mode, limits, log);
-        let writer = Writer::open(&mut disk, log.end).expect("memory takes all");
+        let writer = Writer::open_before(&mut disk, log.end, log.tail).expect("memory takes all");
         node.wal = Some(Wal { writer, disk, in_flight: None, last: None, is_doomed: false, delay_ns: 0 });
     }
 
