@@ -24,7 +24,6 @@
 
 use core::fmt::NumBuffer;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -70,9 +69,9 @@ pub(crate) struct Book {
 #[derive(Default, Serialize, Deserialize)]
 struct Access {
     /// Anybody may use an account that is not here.
-    owners: BTreeMap<u32, String>,
+    owners: Map<u32, String>,
     /// The accounts whose lease has ended.
-    disconnected: BTreeSet<u32>,
+    disconnected: Map<u32, ()>,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -122,6 +121,8 @@ impl Machine for Book {
             |book| &mut book.by_account,
             |book| &mut book.levels[0],
             |book| &mut book.levels[1],
+            |book| &mut book.access.owners,
+            |book| &mut book.access.disconnected,
         ]
     }
 
@@ -152,7 +153,7 @@ impl Machine for Book {
     fn on_timer(&mut self, context: &mut Context<'_>, id: u64) {
         if let Some(account) = id.checked_sub(SESSION_TIMER).and_then(|account| u32::try_from(account).ok()) {
             // `MACHINE.LOAD` keeps the timers, also those of the sessions and orders that it removes.
-            if self.access.disconnected.contains(&account) {
+            if self.access.disconnected.contains_key(&account) {
                 self.cancel_all(context, account);
             }
         } else {
@@ -164,7 +165,7 @@ impl Machine for Book {
         let account = String::from_utf8_lossy(name).rsplit(':').next().and_then(|number| number.parse().ok());
         let account: u32 = account.expect("`watch` has named the lease");
         self.cancel_all(context, account);
-        if self.access.disconnected.insert(account) {
+        if self.access.disconnected.insert(account, ()).is_none() {
             self.digest.add(Item::Disconnected(account), 1);
         }
     }
@@ -211,7 +212,7 @@ impl Machine for Book {
         orders.iter().for_each(|(id, order)| digest.add(Item::Order(*id, *order), order.quantity.into()));
         accounts.iter().for_each(|(id, account)| digest.add(Item::Position(*id), account.position));
         access.owners.iter().for_each(|(id, user)| digest.add(Item::Owner(*id, user), 1));
-        access.disconnected.iter().for_each(|id| digest.add(Item::Disconnected(*id), 1));
+        access.disconnected.keys().for_each(|id| digest.add(Item::Disconnected(*id), 1));
         Ok(book)
     }
 
@@ -244,8 +245,13 @@ impl Book {
         let (Some(account), Some(price), Some(quantity @ 1..)) = (account, price, quantity) else {
             return Err("syntax");
         };
-        if self.access.disconnected.contains(&account) {
+        if self.access.disconnected.contains_key(&account) {
             return Err("disconnected");
+        }
+        let expiry = numbers[3].map(Duration::from_millis);
+        let unix_expiry = expiry.filter(|time| context.version() >= 3 && *time >= UNIX_EXPIRY_MIN);
+        if unix_expiry.is_some_and(|time| time <= context.wall_time()) {
+            return Err("expired");
         }
         let mut exposure = self.accounts.get(&account).copied().unwrap_or_default();
         exposure.open[side as usize] += i64::from(quantity);
@@ -259,10 +265,9 @@ impl Book {
         self.by_account.insert((account, id), ());
         *self.levels[side as usize].entry(order.rank()).or_default() += u64::from(quantity);
         self.digest.add(Item::Order(id, order), quantity.into());
-        match numbers[3].map(Duration::from_millis) {
+        match expiry {
             Some(ttl) if context.version() == 1 => context.set_timer(id, ttl),
-            Some(time) if context.version() >= 3 && time >= UNIX_EXPIRY_MIN => context.set_timer_at(id, time),
-            Some(ttl) => context.set_timer_at(id, context.wall_time() + ttl),
+            Some(ttl) => context.set_timer_at(id, unix_expiry.unwrap_or(context.wall_time() + ttl)),
             None => {}
         }
         reply.extend(b" ACCEPTED");
@@ -271,7 +276,7 @@ impl Book {
             && -bid >= ask
         {
             let [(resting_id, resting), new] = [buyer.min(seller), buyer.max(seller)].map(|id| (id, self.orders[&id]));
-            if self.access.disconnected.contains(&resting.account) {
+            if self.access.disconnected.contains_key(&resting.account) {
                 // Its session has ended, and `cancel_all` has yet to reach it.
                 self.withdraw(context, resting_id);
                 continue;
@@ -296,7 +301,7 @@ impl Book {
     fn cancel_all(&mut self, context: &mut Context<'_>, account: u32) {
         for _ in 0..if context.version() >= 3 { CANCELLED_AT_ONCE } else { usize::MAX } {
             let Some(id) = self.first_order_of(account) else { return };
-            self.withdraw(context, id);
+            self.withdraw(context, id).expect("the order rests");
         }
         context.defer(SESSION_TIMER + u64::from(account));
     }
@@ -340,7 +345,7 @@ impl Book {
 
     fn watch(&mut self, context: &mut Context<'_>, account: u64, reply: &mut Vec<u8>) -> Outcome {
         let account = u32::try_from(account).map_err(|_| "syntax")?;
-        if self.access.disconnected.contains(&account) && self.first_order_of(account).is_some() {
+        if self.access.disconnected.contains_key(&account) && self.first_order_of(account).is_some() {
             // A loaded state has no timer that would go on with that.
             context.defer(SESSION_TIMER + u64::from(account));
             return Err("cancelling");
@@ -348,7 +353,7 @@ impl Book {
         let lease = [context.key(), format!(":session:{account}").as_bytes()].concat();
         context.watch_lease(&lease).map_err(|_| "lease")?;
         self.accounts.entry(account).or_default();
-        if self.access.disconnected.remove(&account) {
+        if self.access.disconnected.remove(&account).is_some() {
             self.digest.add(Item::Disconnected(account), -1);
         }
         reply.extend(b" WATCHING");
@@ -361,16 +366,18 @@ impl Book {
     }
 
     /// Removes an order, if it rests.
-    fn withdraw(&mut self, context: &mut Context<'_>, id: u64) {
-        let Some(order) = self.orders.remove(&id) else { return };
+    fn withdraw(&mut self, context: &mut Context<'_>, id: u64) -> Option<Order> {
+        let order = self.orders.remove(&id)?;
         let level = self.reduce(context, (id, order), order.quantity, 0);
         self.publish_level(context, order, level);
+        Some(order)
     }
 
     /// Trades `quantity` of a resting order. Returns what is left of its level.
     fn fill(&mut self, context: &mut Context<'_>, (id, order): (u64, Order), quantity: u32) -> u64 {
         let left = Order { quantity: order.quantity - quantity, ..order };
-        _ = if left.quantity == 0 { self.orders.remove(&id) } else { self.orders.insert(id, left) };
+        let before = if left.quantity == 0 { self.orders.remove(&id) } else { self.orders.insert(id, left) };
+        before.expect("the order rests");
         let bought = order.side.sign() * i64::from(quantity);
         self.digest.add(Item::Position(order.account), bought);
         self.reduce(context, (id, order), quantity, bought)
