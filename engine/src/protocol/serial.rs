@@ -39,7 +39,7 @@ pub struct Serial {
 }
 
 /// A client's connection. Two connections of one node may be equal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Client {
     node: u64,
     tag: u64,

@@ -95,7 +95,11 @@ fn start(cluster: &Cluster, id: u16, machines: Machines, birth: Birth) -> Node {
 }
 
 pub(super) fn start_three(machines: &Machines) -> (Cluster, Vec<Node>) {
-    let cluster = Cluster::launch(&Shape::three().core(&[1, 2, 3]).cpus(&[2, 1, 1]).partitions(4), &[false; 3]);
+    start_three_as(Shape::three(), machines)
+}
+
+fn start_three_as(shape: Shape, machines: &Machines) -> (Cluster, Vec<Node>) {
+    let cluster = Cluster::launch(&shape.core(&[1, 2, 3]).cpus(&[2, 1, 1]).partitions(4), &[false; 3]);
     let nodes: Vec<Node> = (1..=3).map(|id| start(&cluster, id, machines.clone(), Birth::Create)).collect();
     nodes.iter().for_each(|node| node.wait_until_ready(DEADLINE).expect("all nodes run"));
     (cluster, nodes)
@@ -262,21 +266,24 @@ fn no_input_runs_ahead_of_a_due_timer() {
 }
 
 #[test]
-fn the_timers_that_hold_up_a_handle_do_not_hold_up_other_clients_of_the_slot() {
-    let (cluster, nodes) = start_three(&tally::<1, 1>());
+fn the_timers_that_hold_up_a_handle_and_many_traders_do_not_hold_up_other_clients_of_the_slot() {
+    let (cluster, nodes) = start_three_as(Shape::three().patient(), &tally::<1, 1>());
     for (id, node) in (1..).zip(&nodes) {
         let (handle, key) = (node.handle(), format!("{{a}}{id}"));
+        let (mut feed, mut traders) = (cluster.connect(id), Vec::from_iter((0..140).map(|_| cluster.connect(id))));
         IS_BACKLOG_SLOW.store(true, Ordering::Relaxed);
         assert_eq!(input(&handle, &key, "backlog"), Ok("0".into()));
         let waiting = handle.submit_call(&Call::new(key.as_bytes(), "tally", b"")).unwrap();
         let later = handle.submit(&Submission::new(Command { value: b"later", ..Command::new(Op::Set, b"{a}") }));
-        // At least the last of them arrives after the handle's writes.
-        (0..3).for_each(|_| assert_eq!(ask(&cluster, id, "SET {a} meanwhile"), Reply::ok()));
+        traders.iter_mut().for_each(|it| it.send_bytes(format!("MACHINE.CALL {key} tally now\r\n").as_bytes()));
+        // At least the last of them arrives after all those writes.
+        (0..5).for_each(|_| assert_eq!(feed.ask(&["SET", "{a}", "meanwhile"]), Reply::ok()));
         assert!(!waiting.is_ready() && !later.as_ref().unwrap().is_ready(), "node {id}");
         IS_BACKLOG_SLOW.store(false, Ordering::Relaxed);
         let count = (BACKLOG.sum::<u64>() + 1).to_string();
         assert_eq!(waiting.wait().unwrap().bytes(), Some(count.as_bytes()));
         later.unwrap().wait().unwrap();
+        traders.iter_mut().for_each(|it| assert!(matches!(it.receive(), Reply::Bulk(_))));
         assert_eq!(ask(&cluster, id, "GET {a}"), Reply::bulk("later"));
     }
 }

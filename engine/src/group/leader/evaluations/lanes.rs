@@ -7,10 +7,10 @@
 //! or if its timers keep setting themselves again. Only the queue can stop logged time.
 //!
 //! # Bounds
-//! Half of the CPU's waiters, and as many bytes as the queue.
+//! Half of the CPU's waiters, and as many bytes as the queue. A lane remembers at most 4,095 connections of each node.
 
 use core::hash::{Hash, Hasher};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::passing::Order;
 use super::{Queued, order_of};
@@ -28,8 +28,6 @@ use crate::protocol::serial::Client;
 const RELEASED_LEN: usize = 64;
 /// A backlog is endless once all its timers have been replaced by later ones this often.
 const RENEWALS_MAX: u8 = 3;
-/// With more connections, all writes of the slot wait.
-const CLIENTS_MAX: usize = 128;
 
 #[derive(Debug, Default)]
 pub(super) struct Lanes {
@@ -44,7 +42,7 @@ struct Lane {
     /// The instances whose backlog it waits for.
     instances: Vec<Vec<u8>>,
     /// The connections that have had a write in it.
-    clients: Vec<Client>,
+    clients: BTreeSet<Client>,
     has_any_client: bool,
     /// When the first write to a lease joined it.
     renewal_since: Option<Instant>,
@@ -142,9 +140,8 @@ impl Leading<'_> {
             lane.renewal_since.get_or_insert(queued.since);
         }
         match order {
-            Order::Within(client) if lane.clients.contains(&client) => {}
-            Order::Within(client) if lane.clients.len() < CLIENTS_MAX => lane.clients.push(client),
-            Order::Within(_) | Order::Fixed => lane.has_any_client = true,
+            Order::Within(client) => _ = lane.clients.insert(client),
+            Order::Fixed => lane.has_any_client = true,
             Order::Behind => {}
         }
         lane.queue.push_back((queued, len));

@@ -200,8 +200,9 @@ impl Host<Origin> for Front {
                 u32::try_from(number).ok()?.try_into().ok()
             }
             Origin::Cpu { connection, .. } => connection,
-            // The handles of a node keep one order, as if they shared a connection.
-            Origin::Handle(_) => Some(NonZeroU32::MAX),
+            // The handles of a node keep one order, as if they shared a connection. A serial has its number modulo 0xFFF, and
+            // the lowest that a client gets is 1.
+            Origin::Handle(_) => NonZeroU32::new(0xFFF << 20),
             Origin::Feed { .. } | Origin::Listing | Origin::Loaded { .. } => None,
         }
     }
