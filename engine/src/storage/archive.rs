@@ -210,6 +210,15 @@ pub fn read(
     if was_written { Ok(first) } else { Err(error) }
 }
 
+/// Checks that an archiver has begun its first segment. [`read`] takes a blank one for a crash before that.
+///
+/// # Errors
+/// The only segment is blank, or one is missing.
+pub fn check_begun(disk: &mut impl Disk) -> Result<(), ArchiveError> {
+    let blank = ArchiveError::Unreadable { segment: 0, offset: 0, cause: WalError::Damaged("it is empty") };
+    segments(disk)?.map(drop).ok_or(blank)
+}
+
 const MALFORMED: &str = "it is not an archive of this release, or does not continue the entries before it";
 
 fn is_malformed(error: &ArchiveError) -> bool {

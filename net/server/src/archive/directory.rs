@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_engine::archive::ArchiveError;
+use quorate_engine::archive::{ArchiveError, check_begun};
 use quorate_engine::wal::Disk as _;
 
 use super::{Cause, Error, shown};
@@ -43,7 +43,8 @@ impl Directory {
     }
 
     pub(super) fn open(path: &Path) -> Result<Self, Error> {
-        Ok(Self::new(path, stamp_in(path)?.ok_or_else(|| Cause::Empty(shown(path)))?, None))
+        let mut directory = Self::new(path, stamp_in(path)?.ok_or_else(|| Cause::Empty(shown(path)))?, None);
+        directory.run(check_begun).map(|()| directory)
     }
 
     pub(super) fn path(&self) -> &Path {

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use quorate::archive::{self, Replay};
 use quorate::client::{ClientOptions, blocking};
@@ -107,7 +108,7 @@ fn the_archive_survives_kills_of_the_archiver_and_the_leader_and_replays_to_the_
     archive::read(cluster.folder().join("archive"), 0, |id, fields| {
         ids.push(id);
         times.push(String::from_utf8_lossy(fields[1].1).into_owned());
-        std::ops::ControlFlow::Continue(())
+        ControlFlow::Continue(())
     })
     .unwrap();
     assert!(ids.len() > 100 && ids.into_iter().zip(1..).all(|(id, expected)| id == expected));
@@ -139,6 +140,24 @@ fn a_leased_stream_is_archived_without_being_trimmed() {
     assert!(warning.contains("archived, but not trimmed"), "{warning}");
     assert_eq!(ask(&cluster, 1, "XLEN {ACME}:journal"), Reply::Int(2));
     assert!(segment(&cluster).exists() && archiver.0.try_wait().unwrap().is_none());
+}
+
+#[test]
+fn an_archiver_that_cannot_write_stops_and_trims_nothing_while_trading_goes_on() {
+    let cluster = start_exchange(&Shape::one());
+    rest(&cluster, 1);
+    assert_eq!(ask(&cluster, 1, "MACHINE.JOURNAL {ACME} {ACME}:journal MAXLEN 100"), Reply::ok());
+    rest(&cluster, 5);
+    let line = format!("archive {{ACME}}:journal archive --trim --once --connect {}", cluster.resp(1));
+    // A limit on the size of files stands in for a full disk.
+    let mut limited = Command::new("sh");
+    limited.args(["-c", r#"trap '' XFSZ; ulimit -f 1; exec "$0" machine "$@""#]).arg(program()).args(line.split(' '));
+    let ended = limited.current_dir(cluster.folder()).output().unwrap();
+    let text = String::from_utf8_lossy(&ended.stderr);
+    assert!(ended.status.code() == Some(1) && text.contains(".segment: cannot write"), "{} {text}", ended.status);
+    rest(&cluster, 5);
+    assert_eq!(ask(&cluster, 1, "XLEN {ACME}:journal"), Reply::Int(10));
+    assert_machine(&cluster, &line, 0, "archived through 10-0");
 }
 
 #[test]
@@ -176,6 +195,9 @@ fn a_trimmed_stream_and_a_damaged_or_foreign_segment_are_refused() {
     fs::write(&segment, bytes).unwrap();
     assert_machine(&cluster, "replay open.dump archive", 1, &format!("{name}: segment 0 is unusable at byte 4096"));
     run("archive {ACME}:journal archive --once", 1, "unusable at byte 4096");
+    fs::write(&segment, b"").unwrap();
+    let error = archive::read(cluster.folder().join("archive"), 0, |_, _| ControlFlow::Continue(())).unwrap_err();
+    assert!(error.to_string().contains(&format!("{name}: segment 0 is unusable at byte 0")), "{error}");
     fs::remove_file(&segment).unwrap();
     assert_machine(&cluster, "replay open.dump archive", 1, "holds no archive");
 }
@@ -270,4 +292,18 @@ fn the_orders_of_a_large_session_never_trade_after_its_end() {
     assert_eq!(client.receive(), Reply::Int(1));
     assert!(client.receive().text().ends_with("ACCEPTED"), "it has no fill");
     until("the orders are cancelled", || (depth(&cluster, 1) == "BUY:200:5 ").then_some(()));
+}
+
+#[test]
+fn an_order_expires_at_a_unix_time_and_is_rejected_after_it() {
+    let cluster = start_exchange(&Shape::one());
+    let order = |time: Duration| {
+        send(&cluster, 1, "MACHINE.CALL", "{ACME}", &format!("BUY 1 100 5 {}", time.as_millis())).text()
+    };
+    let (now, day) = (UNIX_EPOCH.elapsed().unwrap(), Duration::from_hours(24));
+    assert!(order(now + day).ends_with("ACCEPTED") && order(now - day).ends_with("REJECTED expired"));
+    until("one is placed in time", || {
+        order(UNIX_EPOCH.elapsed().unwrap() + Duration::from_millis(300)).ends_with("ACCEPTED").then_some(())
+    });
+    until("only that has expired", || (depth(&cluster, 1) == "BUY:100:5 ").then_some(()));
 }

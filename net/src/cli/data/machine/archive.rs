@@ -207,7 +207,8 @@ impl<'a> Source<'a> {
 }
 
 fn is_transient(error: &AskError) -> bool {
-    !is_refused_with(error, &["ERR", "WRONGTYPE", "NOPERM", "NOAUTH", "WRONGPASS", LEASED])
+    let is_crowded = matches!(error, AskError::Refused { text, .. } if text == "ERR max number of clients reached");
+    is_crowded || !is_refused_with(error, &["ERR", "WRONGTYPE", "NOPERM", "NOAUTH", "WRONGPASS", LEASED])
 }
 
 fn is_refused_with(error: &AskError, codes: &[&str]) -> bool {
@@ -227,4 +228,16 @@ fn parse_entry<'a>(entry: &'a Reply, fields: &mut Vec<(&'a [u8], &'a [u8])>) -> 
 
 fn parse_id(id: &Reply) -> Option<(u64, u64)> {
     id.text().parse().ok().map(|StreamId(high, low)| (high, low))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_with_too_many_clients_is_an_outage_and_other_errors_are_not() {
+        let refusal = |text: &str| AskError::Refused { address: String::new(), text: text.to_owned() };
+        let texts = ["ERR max number of clients reached", "OVERLOAD retry", "ERR syntax error", "NOPERM no"];
+        assert_eq!(texts.map(|text| is_transient(&refusal(text))), [true, true, false, false]);
+    }
 }
