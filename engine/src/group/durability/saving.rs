@@ -162,7 +162,7 @@ impl Group {
     /// Records as many new entries as fit `bytes_max`, but at least one if there are any. Returns their bytes.
     pub(crate) fn record_entries(&mut self, pool: &Pool, bytes_max: usize, batch: &mut Batch) -> usize {
         let (after, log) = (self.replica.recorded.expect("a checkpoint has begun"), &self.replica.log);
-        let is_whole = bytes_max == usize::MAX || after == log.last();
+        let is_whole = bytes_max >= log.len_bytes() || after == log.last();
         let last =
             if is_whole { log.last() } else { log.slices(pool, after.next()..=log.last(), bytes_max).last_index() };
         self.replica.recorded = Some(last);

@@ -76,8 +76,13 @@ impl Batch {
         &self.bytes[HEADER_BYTES..]
     }
 
+    /// Makes room for so many more bytes. Unlike `realloc`, it copies only the records, not all the capacity.
     pub(crate) fn reserve(&mut self, bytes: usize) {
-        self.bytes.reserve(bytes);
+        if self.bytes.capacity() - self.bytes.len() < bytes {
+            let mut grown = Vec::with_capacity(self.bytes.len() + bytes);
+            grown.extend_from_slice(&self.bytes);
+            self.bytes = grown;
+        }
     }
 
     /// Takes back the records that follow the first `records_bytes`.

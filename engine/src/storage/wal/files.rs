@@ -89,6 +89,7 @@ impl Writer {
     /// Continues a log where it was read to. Its last batch is written again, as it may have come from the page cache only.
     /// Its [`Tail`] is erased.
     pub fn open(disk: &mut impl Disk, end: End) -> io::Result<Self> {
+        // Any tail but a clean one is searched to its end.
         Self::open_before(disk, end, Tail::Torn)
     }
 

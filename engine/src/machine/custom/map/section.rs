@@ -139,7 +139,10 @@ impl Changes {
 
     #[inline(never)]
     fn push(&mut self, key: &impl Encode) {
+        // After a panic in the middle of a key, the changes are not known.
+        let ticket = core::mem::take(&mut self.ticket);
         push_item_with(&mut self.keys, |out| key.encode(out));
+        self.ticket = ticket;
         if self.keys.len() > CHANGED_BYTES_MAX {
             *self = Self::NONE;
         }
