@@ -1,5 +1,6 @@
 //! Checkpoints, backups and compaction take what the scheduler grants them.
 
+use quorate_engine::config::Config;
 use quorate_engine::engine::Compaction;
 use quorate_engine::scheduler::{self, Backlog, Job};
 use quorate_engine::testing::cluster::Cluster;
@@ -87,7 +88,9 @@ fn a_checkpoint_keeps_up_with_large_entries_on_the_least_budget() {
 fn a_backlog_of_entries_is_copied_in_slices_although_more_arrive() {
     const SLICE_LEN: usize = 8;
     for arriving_len in [0, SLICE_LEN / 2, 4 * SLICE_LEN] {
-        let mut cluster = warm(config());
+        // Nothing commits before the batch is synced, and the leader limits uncommitted entries to a share of its log.
+        let config = Config { log_bytes: 16 << 20, ..config() };
+        let mut cluster = warm(config.clone());
         let mut wal = Wal::start(&mut cluster, Mode::Sync, Limits { slice_bytes: VALUE.len(), ..Limits::default() });
         wal.finish_checkpoint(&mut cluster, 4096);
         let (mut key_count, first_keys) = (0, cluster.engine(A).key_count());
@@ -113,7 +116,7 @@ fn a_backlog_of_entries_is_copied_in_slices_although_more_arrive() {
         cluster.settle();
         assert!(wal.end_turn(&mut cluster) > 0);
         let mut recovery = Recovery::default();
-        recovery.read(&mut wal.disk, &config().build().unwrap(), |_| true).unwrap();
+        recovery.read(&mut wal.disk, &config.build().unwrap(), |_| true).unwrap();
         assert_eq!(recovery.key_count(), first_keys + key_count);
     }
 }
