@@ -25,8 +25,10 @@ impl FeatureVersion {
     pub const V5: Self = Self(5);
     /// Adds core store format 8, and the entries and messages that `docs/upgrading.md` lists.
     pub const V6: Self = Self(6);
+    /// Adds core store format 9, and the entries and messages that `docs/changelog.md` lists.
+    pub const V7: Self = Self(7);
     /// The newest version this build supports.
-    pub const LATEST: Self = Self::V6;
+    pub const LATEST: Self = Self::V7;
 
     /// Returns the version with this number, which may be newer than [`Self::LATEST`].
     #[must_use]

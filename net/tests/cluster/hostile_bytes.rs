@@ -462,7 +462,7 @@ fn malformed_frames_are_refused_at_the_control_listener() {
         for outdated in [r#"{"Register":{"nonce":1}}"#, r#"{"Store":{"number":7,"place":"Joining"}}"#] {
             assert_eq!(refusal(&cluster.control(1), &[&hello, &control(outdated)], None), "");
             let text = refusal(&cluster.control(1), &[&hello], None);
-            assert!(text.contains("requires feature version 6"), "{text:?}");
+            assert!(text.contains("requires feature version 7"), "{text:?}");
         }
         // Valid messages in the name of another node, or from an unregistered incarnation, change nothing.
         let other = r#"{"node":1,"incarnation":1}"#;

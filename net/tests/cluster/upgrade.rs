@@ -28,7 +28,7 @@ use super::stopping::{ask, start};
 
 const ALL: [u16; 3] = [1, 2, 3];
 /// The feature version of this build.
-const LATEST: u8 = 6;
+const LATEST: u8 = 7;
 /// Names a binary of feature version 1.
 const RELEASE: &str = "QUORATE_FIRST_RELEASE";
 
@@ -201,7 +201,7 @@ fn released_cluster_is_upgraded_under_load() {
     assert_eq!(ask(&cluster, "GET px:ACME"), Reply::bulk("100.25"));
     cluster.assert_equal(&[1, 2, 3]);
 
-    assert_release_is_refused(&mut cluster, RELEASE, "has format 8");
+    assert_release_is_refused(&mut cluster, RELEASE, "has format 9");
 }
 
 #[test]

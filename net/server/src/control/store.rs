@@ -134,7 +134,7 @@ pub enum StoreError {
     },
     /// It was written by another version of this program.
     #[error(
-        "{path} has format {found} but this build reads formats {FORMAT} to {FORMAT_V6}; start the version that wrote it"
+        "{path} has format {found} but this build reads formats {FORMAT} to {FORMAT_V7}; start the version that wrote it"
     )]
     OtherFormat {
         /// The file.
@@ -238,7 +238,7 @@ impl Store {
             Self { database: Arc::new(database), path: path.into(), number: 0, fallback, failure: Arc::default() };
         let damaged = |source| StoreError::Damaged { path: path.to_owned(), source };
         let format: u32 = store.about("format").map_err(damaged)?;
-        if !(FORMAT..=FORMAT_V6).contains(&format) {
+        if !(FORMAT..=FORMAT_V7).contains(&format) {
             return Err(StoreError::OtherFormat { path: path.to_owned(), found: format });
         }
         let (path, expected) = (path.to_owned(), identity.clone());
@@ -434,7 +434,8 @@ impl EraStore for Store {
             FeatureVersion::V3 => FORMAT_V3,
             FeatureVersion::V4 => FORMAT_V4,
             FeatureVersion::V5 => FORMAT_V5,
-            _ => FORMAT_V6,
+            FeatureVersion::V6 => FORMAT_V6,
+            _ => FORMAT_V7,
         };
         if self.must(self.about::<u32>("format")) < format {
             self.set_about("format", &format);
@@ -699,6 +700,8 @@ const FORMAT_V4: u32 = 6;
 const FORMAT_V5: u32 = 7;
 /// The format at feature version 6, which also differs only in its number.
 const FORMAT_V6: u32 = 8;
+/// The format at feature version 7.
+const FORMAT_V7: u32 = 9;
 /// What is kept in memory of the file: the log is short, and read when the process starts.
 const CACHE_BYTES: usize = 1 << 20;
 

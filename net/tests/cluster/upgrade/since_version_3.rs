@@ -242,7 +242,7 @@ fn upgrade_under_load(release: Release) {
     large_keys::assert_finalized(&cluster);
     cluster.assert_equal(&ALL);
 
-    assert_release_is_refused(&mut cluster, release.variable, "has format 8");
+    assert_release_is_refused(&mut cluster, release.variable, "has format 9");
 }
 
 #[test]

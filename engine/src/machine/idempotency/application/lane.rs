@@ -148,7 +148,7 @@ mod tests {
                 Replica::new().state.apply(ENTRY, Slot(0), LogTime(0), &command, &mut AnswerSink::into(&mut reply));
                 let Some((Answer::Bulk(session), _)) = Answer::read(&reply) else { panic!("{reply:?}") };
                 assert_eq!(is_offered(session), expected);
-                assert_eq!(offers_order(session), version == FeatureVersion::V6);
+                assert_eq!(offers_order(session), version >= FeatureVersion::V6);
             }
         }
     }

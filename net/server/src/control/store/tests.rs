@@ -242,7 +242,7 @@ fn a_store_of_another_version_is_refused_whatever_else_it_holds() {
     let folder = Folder::new("later");
     drop(filled(&folder.file()));
     put(&folder.file(), ABOUT, "cluster", b"{\"something\":\"new\"}");
-    for found in [FORMAT - 1, FORMAT_V6 + 1] {
+    for found in [FORMAT - 1, FORMAT_V7 + 1] {
         put(&folder.file(), ABOUT, "format", found.to_string().as_bytes());
         let error = Store::open(&folder.file(), &identity()).expect_err("of another version");
         assert!(matches!(error, StoreError::OtherFormat { found: other, .. } if other == found), "{error}");
