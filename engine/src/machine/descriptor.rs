@@ -235,6 +235,8 @@ pub(super) enum Fencing {
     Required,
     /// It needs no token, but one that it presents must be current.
     Optional,
+    /// As `Required`, also for the nested writes that it stores. A later entry runs them unchecked.
+    Deferring,
     /// The writes nested in it are checked.
     Nested,
     Exempt,

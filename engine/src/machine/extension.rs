@@ -21,6 +21,7 @@
 //! entry as *revised*. Clients need not know, and a retry that spans the upgrade is still the same request. Likewise, from
 //! version 5 it marks a write that adds to a collection as *unlimited*. From version 6 it marks an `XADD` as *identifying* and
 //! the writes of consumer groups as *unwatched*, and gives a *reply limit* in bytes to the commands whose outcome depends on one.
+//! From version 7 it marks the writes of the delay buffer as *revised again*, in bit 21.
 
 pub mod conditional;
 pub mod decimal;
@@ -54,6 +55,8 @@ const UNLIMITED: i64 = 1 << 17;
 const IDENTIFYING: i64 = 1 << 18;
 /// The bit of `number` with which a write to an existing stream ends no watch of it.
 const UNWATCHED: i64 = 1 << 19;
+/// The bit of `number` that selects the delay buffer's rules of feature version 7.
+const REVISED_AGAIN: i64 = 1 << 21;
 const REPLY_LIMIT_SHIFT: u32 = 32;
 /// The bits of `number` that hold the reply limit, or 0.
 const REPLY_LIMIT: i64 = (i32::MAX as i64) << REPLY_LIMIT_SHIFT;
@@ -204,6 +207,11 @@ impl<'a> Extension<'a> {
         self.command.number & REVISED != 0
     }
 
+    /// Whether the entry is applied by the delay buffer's rules of feature version 7.
+    pub(super) fn is_revised_again(&self) -> bool {
+        self.command.number & REVISED_AGAIN != 0
+    }
+
     /// Whether only memory limits the collection that it adds to.
     pub(super) fn is_unlimited(&self) -> bool {
         self.command.number & UNLIMITED != 0
@@ -229,12 +237,14 @@ impl<'a> Extension<'a> {
         let command = &self.command;
         let Some(nested) = count_items(command.value).and_then(|count| count.checked_sub(1)) else { return false };
         let may_lack_keys = matches!(descriptor.keys, Keys::Listed(_));
-        u16::try_from(command.number & !(REVISED | UNLIMITED | IDENTIFYING | UNWATCHED | REPLY_LIMIT)).is_ok()
+        u16::try_from(command.number & !(REVISED | UNLIMITED | IDENTIFYING | UNWATCHED | REVISED_AGAIN | REPLY_LIMIT))
+            .is_ok()
             && (!self.is_unwatched() || collections::keeps_watches(command))
             && (!self.is_identifying() || collections::identifies(command))
             && (self.reply_limit().is_none() || collections::takes_reply_limit(command))
             && (!self.is_unlimited() || collections::grows(command))
             && (!self.is_revised() || descriptor.has_revision)
+            && (!self.is_revised_again() || super::events::has_second_revision(command))
             && (descriptor.access != Access::Read) == command.op.is_write()
             && (nested == 0 || !descriptor.keys.are_values())
             && (!descriptor.keys.are_in_arguments()
@@ -271,7 +281,11 @@ pub(crate) fn revision(command: &Command<'_>, version: FeatureVersion) -> Option
     let marks = collection_marks(&executed, version).or_else(|| {
         let is_revised = (version >= FeatureVersion::V3 && executed.descriptor().has_revision)
             || (version >= FeatureVersion::V5 && super::custom::has_revision(&executed));
-        is_revised.then_some(REVISED)
+        let is_revised_again = version >= FeatureVersion::V7 && super::events::has_second_revision(&executed);
+        [(is_revised, REVISED), (is_revised_again, REVISED_AGAIN)]
+            .into_iter()
+            .filter_map(|(is_marked, mark)| is_marked.then_some(mark))
+            .reduce(|marks, mark| marks | mark)
     })?;
     let start = command.encoded_len() - executed.encoded_len();
     Some((start + NUMBER_AT..start + TIME_AT, (executed.number | marks).to_le_bytes()))

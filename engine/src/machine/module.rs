@@ -91,9 +91,14 @@ impl Context<'_> {
     /// then the answer must not decide which other writes run.
     pub(super) fn write(&mut self, write: &Command<'_>, answer: &mut AnswerSink<'_>) {
         match lease::check(self.leases, self.at, None, write) {
-            Ok(()) => self.kv.apply_in(self.at.slot, self.clock.moment(self.at.time), write, answer),
+            Ok(()) => self.write_authorized(write, answer),
             Err(fenced) => answer.error_with(|| fenced.to_string()),
         }
+    }
+
+    /// As [`Context::write`], for a write that was checked against the leases when it was stored.
+    pub(super) fn write_authorized(&mut self, write: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        self.kv.apply_in(self.at.slot, self.clock.moment(self.at.time), write, answer);
     }
 
     /// Answers the reads of `key` that are blocked on `topic`, or on any topic. Start topics with a byte that no

@@ -1,12 +1,16 @@
 //! The delay buffer: order, dependencies, idle sources, gaps and policies.
 
 mod faults;
+mod leased;
+mod numbering;
 mod punctual;
 
 use std::time::Duration;
 
 use quorate_engine::config::Config;
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::machine::command::{Command, resolve_absolute};
+use quorate_engine::machine::custom::Machines;
 use quorate_engine::machine::events::reply::{EventInfo, EventState, Page, Pending, WriteResult};
 use quorate_engine::machine::events::{
     self, Heartbeat, InvalidEvent, LatePolicy, List, MissingPolicy, NewEvent, StreamOptions,
@@ -39,7 +43,17 @@ impl Shop {
     }
 
     fn start_with(config: Config, sources: &str, change: impl FnOnce(&mut StreamOptions)) -> Self {
-        let (mut shop, mut options) = (Self(warm(config)), StreamOptions::default());
+        Self::open(warm(config), sources, change)
+    }
+
+    fn start_at(version: FeatureVersion, sources: &str, change: impl FnOnce(&mut StreamOptions)) -> Self {
+        let mut cluster = Cluster::start_at_version(config(), Machines::default(), version);
+        cluster.run_for(5);
+        Self::open(cluster, sources, change)
+    }
+
+    fn open(cluster: Cluster, sources: &str, change: impl FnOnce(&mut StreamOptions)) -> Self {
+        let (mut shop, mut options) = (Self(cluster), StreamOptions::default());
         options.sources = Some(sources.bytes().map(|name| vec![name]).collect());
         change(&mut options);
         assert_eq!(shop.code(options.build(STREAM)), "OK");
@@ -271,7 +285,7 @@ fn absent_and_cyclic_dependencies_end_after_hold() {
 #[test]
 fn a_gap_holds_events_until_it_is_filled_or_skipped() {
     let mut shop = Shop::start("a", |options| (options.idle, options.late) = (HOUR, Some(LatePolicy::Apply)));
-    let answers = [("1", 1), ("3", 3), ("copy", 3), ("2", 2), ("copy", 1), ("7", 7), ("7", 8)]
+    let answers = [("1", 1), ("3", 3), ("3", 3), ("2", 2), ("1", 1), ("7", 7), ("7", 8)]
         .map(|(id, sequence)| shop.add(&sequenced(10 * sequence, id, sequence)));
     assert_eq!(answers.join(" "), "ACCEPTED ACCEPTED DUPLICATE ACCEPTED DUPLICATE ACCEPTED DUPLICATE");
     assert_eq!(shop.code(Heartbeat::at(100).source(b"a", Some(8)).build(STREAM)), "30");

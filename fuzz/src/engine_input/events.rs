@@ -22,6 +22,7 @@ pub(super) fn command(script: &mut Script<'_>, stream: &[u8], write: Command<'_>
             let mut options = StreamOptions::default();
             options.sources = Some(NAMES[..script.below(NAMES.len() + 1)].iter().map(|name| name.to_vec()).collect());
             (options.idle, options.gap, options.hold) = (Some(time), Some(time / 2), Some(2 * time));
+            options.retire.extend(NAMES.get(time.subsec_millis() as usize % 16).map(|name| name.to_vec()));
             options.memory = Some(4096 << script.below(3));
             options.late = Some(script.choose(&[LatePolicy::Reject, LatePolicy::Apply, LatePolicy::Side]));
             options.missing = Some(script.choose(&[MissingPolicy::Side, MissingPolicy::Apply]));

@@ -9,6 +9,7 @@ use quorate_engine::machine::events::{Heartbeat, List, NewEvent, StreamOptions};
 use super::admin::scrape;
 use super::daemons::{Cluster, DEADLINE, Shape, quorate, until};
 use super::database::Database;
+use super::leases::granted;
 use super::resp::Reply;
 use super::transactions::{check, run};
 
@@ -160,4 +161,41 @@ fn a_released_write_reaches_the_database_and_a_sync_key_is_refused() {
     check(client, &[("EVENT.ADD s 1 p DO INCR sync{s}; EVENT.ADD s 1 p DO SET {s}k v EX 1000", "-ERR ACCEPTED")]);
     until("the database has the write", || (database.value("{s}k")? == "v").then_some(()));
     assert!(matches!(client.ask(&["TTL", "{s}k"]), Reply::Int(1..=1000)));
+}
+
+#[test]
+fn the_goal_of_a_lease_holder_is_written_and_others_are_refused() {
+    let cluster = Cluster::start(&Shape::leader_and_followers());
+    let client = &mut cluster.connect(2);
+    let token = granted(&client.ask_line("LEASE.GRANT m1 A PX 600000"));
+    let goal = "EVENT.ADD {m1}:ev * goal ID g DO HINCRBY {m1}:s home 1";
+    check(client, &[(&format!("REQUEST.RUN m1 FENCE {token} DO {goal}"), "ACCEPTED")]);
+    until("the goal is scored", || (client.ask_line("HEXISTS {m1}:s home") == Reply::Int(1)).then_some(()));
+    let writes = [goal, "EVENT.CONFIG {m1}:ev IDLE 5", "EVENT.WATERMARK {m1}:ev *", "EVENT.DROP {m1}:ev"];
+    assert!(writes.iter().all(|write| client.ask_line(write).is_error("LEASEREQUIRED")));
+    assert_eq!(client.ask(&["LEASE.USE", "m1", &token]), Reply::ok());
+    check(client, &[(goal, "DUPLICATE"), ("EVENT.DROP {m1}:ev", "1")]);
+}
+
+#[test]
+fn a_till_that_stamps_whole_seconds_and_restarts_loses_nothing() -> Result<(), RequestError> {
+    let cluster = Cluster::start(&Shape::one());
+    let (resp, mut native) = (&mut cluster.connect(1), Client::connect(cluster.client(1)).expect("the node is up"));
+    check(resp, &[("EVENT.CONFIG s SOURCES till", "OK")]);
+    let mut sell = |id: &str, sequence| {
+        let admission =
+            native.event_add(b"s", &NewEvent::new(b"").at(1000).id(id.as_bytes()).source(b"till", Some(sequence)))?;
+        let state = native.event_why(b"s", id.as_bytes(), DEADLINE)?.map(|event| event.state);
+        Ok::<_, RequestError>((admission, state))
+    };
+    let sold = (Admission::Accepted, Some(EventState::Applied));
+    assert_eq!([sell("a1", 1)?, sell("a2", 2)?], [sold; 2]);
+    assert!(resp.ask_line("EVENT.ADD s 1000 x ID b1 SOURCE till SEQ 1").is_error("DUPLICATE"));
+    check(resp, &[("EVENT.CONFIG s RETIRE till SOURCES till", "OK")]);
+    assert_eq!(sell("b1", 1)?, sold);
+    let mut options = StreamOptions::default();
+    options.retire = vec![b"till".into()];
+    native.event_config(b"s", &options)?;
+    check(resp, &[("EVENT.ADD s 1000 x", "ACCEPTED")]);
+    Ok(())
 }

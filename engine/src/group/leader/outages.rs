@@ -17,7 +17,7 @@
 //! The leader's monotonic clock.
 //!
 //! # Bounds
-//! Only groups with leases or waiting requests take part, from feature version 6 on. An outage adds at most one tick
+//! Only groups with leases, waiting requests or held events take part, from feature version 6 on. An outage adds at most one tick
 //! for each other entry or renewal, and one at its end.
 
 use core::time::Duration;

@@ -70,8 +70,8 @@ fn write_options(options: &Options, answer: &mut AnswerSink<'_>) {
     let Options { lag, idle, gap, hold, ahead, until, memory, .. } = *options;
     answer.map(10);
     answer.word("sources");
-    answer.array(options.sources.len());
-    options.sources.iter().for_each(|source| answer.bulk(source));
+    answer.array(options.declared().count());
+    options.declared().for_each(|source| answer.bulk(source));
     let durations = [("lag", lag), ("idle", idle), ("gap", gap), ("hold", hold), ("ahead", ahead)];
     let durations = durations.map(|(name, ns)| (name, ns / MS));
     for (name, value) in durations.into_iter().chain([("until", until), ("memory", memory as u64)]) {
@@ -211,7 +211,10 @@ impl Details<'_> {
         match self.reason {
             Reason::Watermark => b"watermark".into(),
             Reason::Gap(Gap { source, first, last }) => {
-                let source = stream.options().sources.get(usize::from(source)).map_or(&[][..], Vec::as_slice);
+                // A retired source has no name, and another may have its index.
+                let is_same = stream.sources().is_same_since(source, self.held_until);
+                let name = stream.options().sources.get(usize::from(source)).filter(|_| is_same);
+                let source = name.map_or(&[][..], Vec::as_slice);
                 [b"gap(", source, format!(",{first},{last})").as_bytes()].concat()
             }
             Reason::Dependency(index) => [b"dep(", dependency(index), b")"].concat(),

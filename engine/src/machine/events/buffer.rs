@@ -22,6 +22,8 @@ pub(super) struct Buffer {
     /// Waiting for their own or an earlier write, by position.
     ready: Ledger<Box<Event>>,
     last_position: u64,
+    /// Events with a lower sort key leave the queue even at the watermark, as one of them has waited for `IDLE`.
+    waited_below: u128,
     /// The id that got the last position, while events still await it.
     resolving: Option<Key>,
     index: Index,
@@ -34,8 +36,8 @@ struct Index {
     /// Each unmet dependency with the sort key of its dependent.
     awaited: BTreeSet<(Key, u128)>,
     aside_by_arrival: BTreeSet<(LogTime, u128)>,
-    /// Arrival and timestamp of each queued event that exceeded all earlier timestamps, so both ascend.
-    peaks: VecDeque<(LogTime, u64)>,
+    /// Arrival and halves of the sort key of each queued event that exceeded all earlier keys, so both ascend.
+    peaks: VecDeque<(LogTime, (u64, u64))>,
     /// What the held writes may add to the keys.
     reserved_bytes: usize,
 }
@@ -47,12 +49,15 @@ enum Place {
     Ready(u64),
 }
 
+/// Where the lower half of a sort key has the source.
+const SOURCE_SHIFT: u32 = 58;
+
 /// Orders events by timestamp, source and sequence number; those without one come first, in log order.
 pub(super) fn sort_key(ts: u64, origin: Option<Origin>, index: LogIndex) -> u128 {
-    const SEQUENCED: u64 = 1 << 57;
+    const SEQUENCED: u64 = 1 << (SOURCE_SHIFT - 1);
     let Origin { source, sequence } = origin.unwrap_or(Origin { source: 0, sequence: 0 });
     let tie = if sequence == 0 { index.0 % SEQUENCED } else { SEQUENCED | sequence };
-    join(ts, u64::from(source) << 58 | tie)
+    join(ts, u64::from(source) << SOURCE_SHIFT | tie)
 }
 
 impl Buffer {
@@ -60,8 +65,13 @@ impl Buffer {
 
     pub(super) fn hold(&mut self, key: u128, event: Box<Event>) {
         self.index.add_waiting(key, &event);
-        self.index.add_peak(event.arrived, event.ts);
+        self.index.add_peak(event.arrived, split(key));
         self.queue.insert(key, event);
+    }
+
+    /// Lets the events with a sort key below `key` leave the queue, whatever the watermark.
+    pub(super) fn release_below(&mut self, key: u128) {
+        self.waited_below = self.waited_below.max(key);
     }
 
     /// Moves one event on; returns whether there was one.
@@ -135,10 +145,11 @@ impl Buffer {
         self.index.reserved_bytes -= reserved_by(event);
     }
 
-    /// Drops the peaks that the watermark has passed.
+    /// Drops the peaks that need wait no longer.
     pub(super) fn pass(&mut self, watermark: u64) {
+        let bound = split(self.bound(watermark));
         let peaks = &mut self.index.peaks;
-        while peaks.pop_front_if(|(_, ts)| *ts < watermark).is_some() {}
+        while peaks.pop_front_if(|(_, key)| *key < bound).is_some() {}
         if peaks.capacity() > 4 * peaks.len().max(16) {
             peaks.shrink_to(2 * peaks.len());
         }
@@ -147,7 +158,24 @@ impl Buffer {
     // ---- queries ----
 
     pub(super) fn can_advance(&self, watermark: u64) -> bool {
-        self.resolving.is_some() || self.queue.first().is_some_and(|(key, _)| split(key).0 < watermark)
+        self.resolving.is_some() || self.queue.first().is_some_and(|(key, _)| key < self.bound(watermark))
+    }
+
+    /// Returns the least sort key that must stay in the queue.
+    fn bound(&self, watermark: u64) -> u128 {
+        join(watermark, 0).max(self.waited_below)
+    }
+
+    pub(super) fn waited_below(&self) -> u128 {
+        self.waited_below
+    }
+
+    /// Whether an event of `source` has no position yet.
+    ///
+    /// Cost: linear in the held events.
+    pub(super) fn has_waiting_of(&self, source: u8) -> bool {
+        let mut keys = self.queue.range(..).chain(self.aside.range(..)).map(|(key, _)| split(key).1);
+        keys.any(|tie| tie >> SOURCE_SHIFT == u64::from(source))
     }
 
     /// Returns a held event, with its position if it has one.
@@ -178,15 +206,15 @@ impl Buffer {
         events
     }
 
-    /// Returns when the oldest event that the watermark has not passed arrived.
+    /// Returns when the oldest event that must stay in the queue arrived.
     pub(super) fn oldest_queued(&self) -> Option<LogTime> {
         self.index.peaks.front().map(|(arrived, _)| *arrived)
     }
 
-    /// Returns the greatest timestamp among those of them that arrived at or before `time`.
-    pub(super) fn peak_at(&self, time: LogTime) -> Option<u64> {
+    /// Returns the greatest sort key among those of them that arrived at or before `time`.
+    pub(super) fn peak_at(&self, time: LogTime) -> Option<u128> {
         let count = self.index.peaks.partition_point(|(arrived, _)| *arrived <= time);
-        self.index.peaks.get(count.checked_sub(1)?).map(|(_, ts)| *ts)
+        self.index.peaks.get(count.checked_sub(1)?).map(|(_, (ts, tie))| join(*ts, *tie))
     }
 
     pub(super) fn oldest_aside(&self) -> Option<LogTime> {
@@ -243,7 +271,7 @@ impl Buffer {
         other.remove(key).inspect(|old| index.remove_waiting(key, old));
         index.add_waiting(key, &event);
         if ledger == 0 {
-            index.insert_peak(event.arrived, split(key).0);
+            index.insert_peak(event.arrived, split(key));
         } else {
             index.aside_by_arrival.insert((event.arrived, key));
         }
@@ -277,18 +305,18 @@ impl Index {
         self.awaited.extend(event.unmet().map(|(_, id)| (Key::new(id), key)));
     }
 
-    fn add_peak(&mut self, arrived: LogTime, ts: u64) {
-        if self.peaks.back().is_none_or(|(_, peak)| ts > *peak) {
-            self.peaks.push_back((arrived, ts));
+    fn add_peak(&mut self, arrived: LogTime, key: (u64, u64)) {
+        if self.peaks.back().is_none_or(|(_, peak)| key > *peak) {
+            self.peaks.push_back((arrived, key));
         }
     }
 
-    /// As [`Index::add_peak`], in any order. An event leaves the queue below the watermark, so its peak needs no removal.
-    fn insert_peak(&mut self, arrived: LogTime, ts: u64) {
+    /// As [`Index::add_peak`], in any order. An event leaves the queue below the bound, so its peak needs no removal.
+    fn insert_peak(&mut self, arrived: LogTime, key: (u64, u64)) {
         let start = self.peaks.partition_point(|(other, _)| *other <= arrived);
-        if start == 0 || self.peaks[start - 1].1 < ts {
-            self.peaks.drain(start..self.peaks.partition_point(|(_, peak)| *peak <= ts));
-            self.peaks.insert(start, (arrived, ts));
+        if start == 0 || self.peaks[start - 1].1 < key {
+            self.peaks.drain(start..self.peaks.partition_point(|(_, peak)| *peak <= key));
+            self.peaks.insert(start, (arrived, key));
         }
     }
 

@@ -16,9 +16,9 @@ use crate::base::ids::LogIndex;
 use crate::base::slots::slot_of;
 use crate::base::time::nanos;
 use crate::machine::command::{Command, Flags, Items, count_items, items, push_item};
-use crate::machine::descriptor::{Descriptor, INTERNAL, Keys};
+use crate::machine::descriptor::{Descriptor, Fencing, INTERNAL, Keys};
 use crate::machine::extension::transaction::Transaction;
-use crate::machine::extension::{Encoded, open};
+use crate::machine::extension::{Encoded, Extension, open};
 use crate::machine::leases::lease::NAME_BYTES_MAX;
 use crate::machine::table::numbers;
 
@@ -36,6 +36,8 @@ const PENDING: u8 = 7;
 const READ: u8 = 8;
 const WHY: u8 = 9;
 const OPTIONS: u8 = 10;
+/// As `CONFIGURE`, and retires sources first.
+const RETIRE: u8 = 11;
 
 /// Encodes "the leader's wall clock" as a timestamp.
 const NOW: u64 = u64::MAX;
@@ -329,6 +331,10 @@ pub(super) fn configure(stream: &[u8], arguments: &[u8]) -> Result<Encoded, Inva
     build(CONFIGURE, stream, arguments, None)
 }
 
+pub(super) fn retire(stream: &[u8], arguments: &[u8]) -> Result<Encoded, InvalidEvent> {
+    build(RETIRE, stream, arguments, None)
+}
+
 pub(super) fn tick(stream: &[u8]) -> Encoded {
     Encoded::new([MODULE, TICK], stream, &[], None)
 }
@@ -398,6 +404,7 @@ impl<'a> Logged<'a> {
         let write = command.nested().next();
         Some(match subcommand {
             CONFIGURE => Self::Configure(StreamOptions::decode(arguments)?),
+            RETIRE => Self::Configure(StreamOptions::decode_retiring(arguments)?),
             ADD => {
                 let (origin, mut rest) = Heartbeat::decode(arguments)?;
                 let (id, payload) = (Some(rest.next()?).filter(|id| !id.is_empty()), rest.next()?);
@@ -454,17 +461,28 @@ impl<'a> Query<'a> {
     }
 }
 
+/// Whether a command is a client's write, whose rules feature version 7 has [revised again](crate::machine::extension).
+pub(in crate::machine) fn has_second_revision(command: &Command<'_>) -> bool {
+    command.module() == MODULE && matches!(command.subcommand(), CONFIGURE | RETIRE | ADD | HEARTBEAT | DROP)
+}
+
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
     const QUERY: Descriptor = Descriptor { is_valid: Some(is_valid), ..Descriptor::read("", Keys::Name) };
     // Heartbeats and `DROP` reserve nothing, so that a full node can still drain its streams.
     const WRITE: Descriptor = Descriptor { is_valid: Some(is_valid), ..Descriptor::write("", Keys::Name, |_| 0) };
     const GROWING: Descriptor = Descriptor { growth, has_revision: true, ..WRITE };
     let is_side = || matches!(Query::of(command), Some(Query::Read { list: List::Side, .. }));
+    let pick = |[first, second]: &'static [Descriptor; 2]| {
+        if Extension::of(command).is_some_and(|extension| extension.is_revised_again()) { second } else { first }
+    };
     Some(match command.subcommand() {
-        CONFIGURE => &Descriptor { name: "event.config", ..GROWING },
-        ADD => &Descriptor { name: "event.add", needs_wall_clock: true, ..GROWING },
-        HEARTBEAT => &Descriptor { name: "event.watermark", needs_wall_clock: true, ..WRITE },
-        DROP => &Descriptor { name: "event.drop", ..WRITE },
+        CONFIGURE => pick(&const { revisions(Descriptor { name: "event.config", ..GROWING }) }),
+        RETIRE => &const { revisions(Descriptor { name: "event.config", ..GROWING })[1] },
+        ADD => pick(&const { revisions(Descriptor { name: "event.add", needs_wall_clock: true, ..GROWING }) }),
+        HEARTBEAT => {
+            pick(&const { revisions(Descriptor { name: "event.watermark", needs_wall_clock: true, ..WRITE }) })
+        }
+        DROP => pick(&const { revisions(Descriptor { name: "event.drop", ..WRITE }) }),
         TICK | RELEASE => &const { Descriptor { is_valid: Some(is_valid), ..Descriptor::internal(Keys::Name) } },
         WATERMARK => &Descriptor { name: "event.watermark", ..QUERY },
         PENDING => &Descriptor { name: "event.pending", ..QUERY },
@@ -474,6 +492,11 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
         OPTIONS => &Descriptor { name: "event.config", since: FeatureVersion::V3, ..QUERY },
         _ => return None,
     })
+}
+
+/// Returns the descriptor of a write as it is, and as revised again: a leased stream then needs the token.
+const fn revisions(write: Descriptor) -> [Descriptor; 2] {
+    [write, Descriptor { fencing: Fencing::Deferring, since: FeatureVersion::V7, ..write }]
 }
 
 fn is_valid(command: &Command<'_>) -> bool {

@@ -19,6 +19,8 @@ pub(super) struct Event {
     pub(super) arrived: LogTime,
     /// Bit n is set while dependency n has no position.
     unmet: u16,
+    /// Whether its write was checked against the leases when it was added. Otherwise the release checks it, without a token.
+    pub(super) is_authorized: bool,
     reason: Reason,
     /// Items: id, payload, encoded write, dependencies; an absent one is empty. A gap notice has none.
     body: Box<[u8]>,
@@ -53,12 +55,12 @@ impl Event {
         let parts = fixed.into_iter().chain(dependencies);
         let mut body = Vec::with_capacity(parts.clone().map(|part| 4 + part.len()).sum());
         parts.for_each(|part| push_item(&mut body, part));
-        Box::new(Self { ts, arrived, unmet: 0, reason: Reason::Watermark, body: body.into() })
+        Box::new(Self { ts, arrived, unmet: 0, is_authorized: false, reason: Reason::Watermark, body: body.into() })
     }
 
     /// Creates the side list's notice of a skipped gap.
     pub(super) fn notice(gap: Gap, arrived: LogTime) -> Self {
-        Self { ts: 0, arrived, unmet: 0, reason: Reason::Gap(gap), body: Box::default() }
+        Self { ts: 0, arrived, unmet: 0, is_authorized: false, reason: Reason::Gap(gap), body: Box::default() }
     }
 
     pub(super) fn id(&self) -> Option<&[u8]> {
@@ -132,13 +134,13 @@ impl Event {
     pub(super) fn to_fields(&self) -> Fields<'_> {
         let (kind, index, first, last) = self.reason.parts();
         let [low, high] = self.unmet.to_le_bytes();
-        let packed = u64::from_le_bytes([low, high, kind, index, 0, 0, 0, 0]);
+        let packed = u64::from_le_bytes([low, high, kind, index, self.is_authorized.into(), 0, 0, 0]);
         Fields { numbers: [self.ts, self.arrived.0, packed, first, last, 0, 0], bytes: [&self.body, &[]] }
     }
 
     pub(super) fn parse(fields: Fields<'_>) -> Option<Self> {
         let Fields { numbers: [ts, arrived, packed, first, last, ..], bytes: [body, _] } = fields;
-        let [low, high, kind, index, ..] = packed.to_le_bytes();
+        let [low, high, kind, index, authorized, ..] = packed.to_le_bytes();
         let gap = Gap { source: index, first, last };
         let reasons =
             [Reason::Watermark, Reason::Gap(gap), Reason::Dependency(index), Reason::Late, Reason::Missing(index)];
@@ -148,7 +150,8 @@ impl Event {
         let is_valid = dependencies <= DEPENDENCIES_MAX
             && u32::from(unmet) >> dependencies == 0
             && write.is_none_or(|write| Command::check(write).is_ok_and(|write| is_releasable(&write)));
-        is_valid.then(|| Self { ts, arrived: LogTime(arrived), unmet, reason, body: body.into() })
+        let is_authorized = authorized == 1;
+        is_valid.then(|| Self { ts, arrived: LogTime(arrived), unmet, is_authorized, reason, body: body.into() })
     }
 }
 

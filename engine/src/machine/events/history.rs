@@ -24,6 +24,8 @@ pub(super) struct History {
     /// Least recently used first.
     ids: Ledger<KnownId>,
     last_use: u64,
+    /// Every event whose id was evicted has a lower timestamp. `None` until [`History::track_forgotten`].
+    forgotten_below: Option<u64>,
     /// The key of each id in `ids`. Derived.
     index: BTreeMap<Key, u64>,
 }
@@ -52,6 +54,8 @@ struct KnownId {
     id: Key,
     list: List,
     position: u64,
+    /// The event's timestamp, or 0 if `forgotten_below` was not kept yet.
+    ts: u64,
 }
 
 impl History {
@@ -63,10 +67,21 @@ impl History {
         };
         window.last += 1;
         let (position, id) = (window.last, finished.event.id().map(Key::new));
+        let ts = self.forgotten_below.map_or(0, |_| finished.event.ts);
         window.entries.insert(position.into(), Box::new(finished));
         if let Some(id) = id {
-            self.remember(KnownId { id, list, position });
+            self.remember(KnownId { id, list, position, ts });
         }
+    }
+
+    /// Keeps [`History::forgotten_below`] from now on. All events that have finished so far have timestamps below `ts`.
+    pub(super) fn track_forgotten(&mut self, ts: u64) {
+        self.forgotten_below.get_or_insert(ts);
+    }
+
+    /// Returns a timestamp from which on no id has been forgotten; 0 if none has.
+    pub(super) fn forgotten_below(&self) -> u64 {
+        self.forgotten_below.unwrap_or(0)
     }
 
     /// Marks an id as recently used; returns its list if it is known.
@@ -91,6 +106,7 @@ impl History {
             && let Some((_, known)) = self.ids.pop_first()
         {
             self.index.remove(&known.id);
+            self.forgotten_below = self.forgotten_below.map(|ts| ts.max(known.ts.saturating_add(1)));
         }
     }
 
@@ -237,12 +253,12 @@ impl Item for Box<Finished> {
 impl Item for KnownId {
     fn fields(&self) -> Fields<'_> {
         let is_side = u64::from(self.list == List::Side);
-        Fields { numbers: [is_side, self.position, 0, 0, 0, 0, 0], bytes: [self.id.as_bytes(), &[]] }
+        Fields { numbers: [is_side, self.position, self.ts, 0, 0, 0, 0], bytes: [self.id.as_bytes(), &[]] }
     }
 
     fn from_fields(fields: Fields<'_>) -> Option<Self> {
-        let Fields { numbers: [is_side, position, ..], bytes: [id, _] } = fields;
-        Some(Self { id: Key::new(id), list: if is_side == 1 { List::Side } else { List::Applied }, position })
+        let Fields { numbers: [is_side, position, ts, ..], bytes: [id, _] } = fields;
+        Some(Self { id: Key::new(id), list: if is_side == 1 { List::Side } else { List::Applied }, position, ts })
     }
 
     fn size(&self) -> usize {

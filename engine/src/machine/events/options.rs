@@ -2,12 +2,13 @@
 
 use core::time::Duration;
 
-use super::command::{InvalidEvent, configure};
+use super::command::{InvalidEvent, configure, retire};
 use super::ledger::push_numbers;
 use super::{ID_BYTES_MAX, SOURCES_MAX, TIMESTAMP_MAX};
 use crate::base::time::nanos;
 use crate::machine::command::{count_items, items, push_item};
 use crate::machine::extension::Encoded;
+use crate::machine::keys::precopy::split_item;
 use crate::machine::table::numbers;
 
 pub(super) const MS: u64 = 1_000_000;
@@ -46,8 +47,11 @@ const MISSING_POLICIES: [MissingPolicy; 2] = [MissingPolicy::Side, MissingPolicy
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StreamOptions {
-    /// The producers, each with a mark of its own. Sources can be added but not removed. Default: none.
+    /// The producers, each with a mark of its own. It must name all that are not retired. Default: none.
     pub sources: Option<Vec<Vec<u8>>>,
+    /// Sources to remove, with their marks and sequence numbers, before `sources` takes effect. None of their events may
+    /// be held.
+    pub retire: Vec<Vec<u8>>,
     /// How far the events of one source may be out of order. Needs `sources`. Default: 0.
     pub lag: Option<Duration>,
     /// How long a silent source holds the watermark back. Default: `lag`, but at least 100 ms.
@@ -78,7 +82,13 @@ impl StreamOptions {
         let mut arguments = Vec::new();
         push_numbers(&mut arguments, &self.numbers().map(|number| number.unwrap_or(UNSET)));
         self.sources.iter().flatten().for_each(|source| push_item(&mut arguments, source));
-        configure(stream, &arguments)
+        if self.retire.is_empty() {
+            return configure(stream, &arguments);
+        }
+        let mut retiring = Vec::new();
+        push_item(&mut retiring, &arguments);
+        self.retire.iter().for_each(|source| push_item(&mut retiring, source));
+        retire(stream, &retiring)
     }
 
     fn numbers(&self) -> [Option<u64>; 9] {
@@ -91,8 +101,6 @@ impl StreamOptions {
     fn check(&self) -> Result<(), InvalidEvent> {
         let [lag, idle, gap, hold, ahead, ..] = self.numbers();
         let sources = self.sources.as_deref().unwrap_or_default();
-        let is_name = |name: &Vec<u8>| (1..=ID_BYTES_MAX).contains(&name.len()) && !name.contains(&b',');
-        let is_repeated = |(index, name)| sources[..index].contains(name);
         if [lag, idle, gap, hold, ahead].into_iter().flatten().any(|ns| ns > DURATION_NS_MAX) {
             Err(InvalidEvent("a duration must be at most 366 days"))
         } else if [idle, gap, hold].into_iter().flatten().any(|ns| ns < MS) {
@@ -101,11 +109,10 @@ impl StreamOptions {
             Err(InvalidEvent::TIMESTAMP)
         } else if self.memory.is_some_and(|memory| !MEMORY_BYTES.contains(&memory)) {
             Err(InvalidEvent("MEMORY must be 4096 to 67108864 bytes"))
-        } else if sources.len() > SOURCES_MAX
-            || !sources.iter().all(is_name)
-            || sources.iter().enumerate().any(is_repeated)
-        {
+        } else if !are_names(sources) {
             Err(InvalidEvent("SOURCES must be at most 64 distinct names of 1 to 128 bytes, without commas"))
+        } else if !are_names(&self.retire) {
+            Err(InvalidEvent("RETIRE must be at most 64 distinct names of 1 to 128 bytes, without commas"))
         } else {
             Ok(())
         }
@@ -122,14 +129,29 @@ impl StreamOptions {
         let count = count_items(names).filter(|count| *count <= SOURCES_MAX)?;
         let sources = (count > 0).then(|| items(names).map(<[u8]>::to_vec).collect());
         let (late, missing) = (policy(&LATE_POLICIES, late)?, policy(&MISSING_POLICIES, missing)?);
-        let options = Self { sources, lag, idle, gap, hold, ahead, until, memory, late, missing };
+        let options = Self { sources, retire: Vec::new(), lag, idle, gap, hold, ahead, until, memory, late, missing };
         options.check().is_ok().then_some(options)
     }
+
+    /// Reads untrusted arguments that name sources to retire.
+    pub(super) fn decode_retiring(arguments: &[u8]) -> Option<Self> {
+        let (others, names) = split_item(arguments)?;
+        count_items(names).filter(|count| (1..=SOURCES_MAX).contains(count))?;
+        let retire: Vec<_> = items(names).map(<[u8]>::to_vec).collect();
+        are_names(&retire).then_some(Self { retire, ..Self::decode(others)? })
+    }
+}
+
+fn are_names(names: &[Vec<u8>]) -> bool {
+    let is_name = |name: &Vec<u8>| (1..=ID_BYTES_MAX).contains(&name.len()) && !name.contains(&b',');
+    let is_repeated = |(index, name)| names[..index].contains(name);
+    names.len() <= SOURCES_MAX && names.iter().all(is_name) && !names.iter().enumerate().any(is_repeated)
 }
 
 /// The options in effect. Durations are nanoseconds.
 #[derive(Clone, Debug)]
 pub(super) struct Options {
+    /// By index. A retired source leaves an empty name, whose place the next new source takes.
     pub(super) sources: Vec<Vec<u8>>,
     pub(super) lag: u64,
     pub(super) idle: u64,
@@ -160,14 +182,24 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Returns these options with `changes`. Known sources keep their order. `Err` names a source that would be removed.
+    /// Returns these options with `changes`. Known sources keep their index. `Err` names a source that is neither kept nor retired.
     pub(super) fn with(&self, changes: StreamOptions) -> Result<Self, &[u8]> {
         let mut sources = self.sources.clone();
+        sources.iter_mut().filter(|source| changes.retire.contains(source)).for_each(Vec::clear);
         if let Some(wanted) = changes.sources {
-            if let Some(removed) = self.sources.iter().find(|source| !wanted.contains(source)) {
+            let is_named = |source| wanted.contains(source) || changes.retire.contains(source);
+            if let Some(removed) = self.declared().find(|source| !is_named(*source)) {
                 return Err(removed);
             }
-            sources.extend(wanted.into_iter().filter(|source| !self.sources.contains(source)));
+            for name in wanted {
+                if sources.contains(&name) {
+                    continue;
+                }
+                match sources.iter_mut().find(|source| source.is_empty()) {
+                    Some(vacant) => *vacant = name,
+                    None => sources.push(name),
+                }
+            }
         }
         Ok(Self {
             sources,
@@ -183,13 +215,26 @@ impl Options {
         })
     }
 
+    /// Iterates over the names of the sources that are not retired.
+    pub(super) fn declared(&self) -> impl Iterator<Item = &Vec<u8>> {
+        self.sources.iter().filter(|source| !source.is_empty())
+    }
+
     /// Returns the `idle` that goes with a new `lag`, unless another one than the default is in effect.
     pub(super) fn default_idle(&self, lag: Duration) -> Option<Duration> {
         let is_default = self.idle == IDLE_NS_DEFAULT || self.idle == self.lag.max(IDLE_NS_DEFAULT);
         is_default.then(|| lag.max(Duration::from_nanos(IDLE_NS_DEFAULT)))
     }
 
-    /// Writes the form that [`StreamOptions::decode`] reads.
+    /// Reads what [`Options::encode`] has written, from an untrusted snapshot.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (_, names) = numbers::<9>(bytes)?;
+        count_items(names).filter(|count| *count <= SOURCES_MAX)?;
+        let others = Self::default().with(StreamOptions::decode(&bytes[..bytes.len() - names.len()])?).ok()?;
+        let options = Self { sources: items(names).map(<[u8]>::to_vec).collect(), ..others };
+        are_names(&options.declared().cloned().collect::<Vec<_>>()).then_some(options)
+    }
+
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let Self { lag, idle, gap, hold, ahead, until, memory, late, missing, .. } = *self;
         push_numbers(out, &[lag, idle, gap, hold, ahead, until, memory as u64, late as u64, missing as u64]);

@@ -30,6 +30,8 @@ struct Source {
     through: u64,
     /// The end of the last skipped range that was evicted.
     forgotten: u64,
+    /// When it took the place of a retired source, or 0.
+    since: LogTime,
 }
 
 #[derive(Debug)]
@@ -72,9 +74,25 @@ impl Origin {
 impl Sources {
     // ---- inputs ----
 
-    pub(super) fn grow_to(&mut self, len: usize) {
-        self.valve.grow_to(len);
-        self.states.resize(len, Source::default());
+    /// Adds the sources of `names` that are new. An empty name is the place of a retired source.
+    pub(super) fn declare(&mut self, names: &[Vec<u8>], now: LogTime) {
+        self.valve.grow_to(names.len());
+        self.states.resize(names.len(), Source::default());
+        for (source, name) in (0..).zip(names) {
+            if !name.is_empty() && self.valve.reuse(source) {
+                self.states[usize::from(source)] = Source { since: now, ..Source::default() };
+            }
+        }
+    }
+
+    /// Forgets a source that has no [early records](Self::has_early).
+    pub(super) fn retire(&mut self, source: u8) {
+        let skipped: Vec<u128> = self.skipped.range(keys_of(source)).map(|(key, _)| key).collect();
+        for key in skipped {
+            self.skipped.remove(key);
+        }
+        self.states[usize::from(source)] = Source::default();
+        self.valve.retire(source);
     }
 
     /// Records activity. If all sources were idle, all become active, or this one would run ahead of the others.
@@ -162,6 +180,16 @@ impl Sources {
     /// Whether any source holds the watermark back.
     pub(super) fn is_any_counting(&self) -> bool {
         self.valve.counting().next().is_some()
+    }
+
+    /// Whether anything of a source waits behind a gap.
+    pub(super) fn has_early(&self, source: u8) -> bool {
+        self.early.range(keys_of(source)).next().is_some()
+    }
+
+    /// Whether the index `source` has belonged to the same source since `time`.
+    pub(super) fn is_same_since(&self, source: u8, time: LogTime) -> bool {
+        self.states.get(usize::from(source)).is_some_and(|state| state.since <= time)
     }
 
     pub(super) fn seen(&self, origin: Origin) -> Seen {
@@ -271,7 +299,8 @@ impl Sources {
     pub(super) fn encode_head(&self, out: &mut Vec<u8>) {
         push_numbers(out, &[self.watermark()]);
         for (state, input) in self.states.iter().zip(self.valve.inputs()) {
-            push_numbers(out, &[state.heard.0, state.through, state.forgotten, input.mark, input.is_active.into()]);
+            let packed = state.since.0 << 2 | u64::from(input.is_retired) << 1 | u64::from(input.is_active);
+            push_numbers(out, &[state.heard.0, state.through, state.forgotten, input.mark, packed]);
         }
     }
 
@@ -289,9 +318,9 @@ impl Sources {
         let ([watermark], mut rest) = numbers(head)?;
         let (mut states, mut inputs) = (Vec::new(), Vec::new());
         for _ in 0..len {
-            let ([heard, through, forgotten, mark, is_active], behind) = numbers(rest)?;
-            states.push(Source { heard: LogTime(heard), through, forgotten });
-            inputs.push(Input { mark, is_active: is_active == 1 });
+            let ([heard, through, forgotten, mark, packed], behind) = numbers(rest)?;
+            states.push(Source { heard: LogTime(heard), through, forgotten, since: LogTime(packed >> 2) });
+            inputs.push(Input { mark, is_active: packed & 1 != 0, is_retired: packed & 2 != 0 });
             rest = behind;
         }
         let Self { early, skipped, .. } = self;

@@ -4,8 +4,8 @@ use super::buffer::{Buffer, sort_key};
 use super::command::{self, Heartbeat, List, NewEvent};
 use super::event::{Event, Gap, Reason};
 use super::history::{Finished, History, result_of};
-use super::ledger::{AnyLedger, Fields, Item, push_numbers};
-use super::options::{LatePolicy, MissingPolicy, Options, StreamOptions};
+use super::ledger::{AnyLedger, Fields, Item, join, push_numbers, split};
+use super::options::{LatePolicy, MS, MissingPolicy, Options, StreamOptions};
 use super::reply::Admission;
 use super::sources::{Origin, Seen, Sources};
 use super::streams::EventCounts;
@@ -29,6 +29,11 @@ const SIDE: usize = 16;
 const IDS: usize = 13;
 const SKIPPED: usize = 3;
 
+/// How long sources have to find a new leader before `IDLE` or `GAP` ends, unless that option is shorter.
+const RECONNECT_NS: u64 = 100 * MS;
+/// The bit of a head's count of sources that says that the stream is revised again, and that more numbers follow.
+const REVISED_AGAIN: u64 = 1 << 32;
+
 pub(super) const LEDGERS: usize = 8;
 /// The indexes of the first ledger of the buffer, and of the history, which is the applied list.
 const BUFFER_LEDGER: u8 = 2;
@@ -37,6 +42,8 @@ const HISTORY_LEDGER: u8 = 5;
 #[derive(Debug, Default)]
 pub(super) struct Stream {
     created: LogIndex,
+    /// Whether an entry of feature version 7 has changed it. Its timeouts and its head then follow that version.
+    is_revised_again: bool,
     options: Options,
     clock: Clock,
     sources: Sources,
@@ -52,7 +59,7 @@ struct Clock {
     /// Of the stream's last entry.
     now: LogTime,
     epoch: Epoch,
-    /// Of its first entry in that epoch. `IDLE` and `GAP` restart there, as sources could not reach a leader before.
+    /// Of its first entry in that epoch. Sources may not have reached a leader before.
     resumed: LogTime,
     /// By how many nanoseconds merges have put the clock of its group ahead of this one.
     behind: u64,
@@ -68,6 +75,8 @@ pub(super) struct Entry<'a, 'b> {
     pub(super) has_room: bool,
     /// Whether the rules of feature version 3 apply.
     pub(super) is_revised: bool,
+    /// Whether those of version 7 do.
+    pub(super) is_revised_again: bool,
 }
 
 /// Why a command was refused. The texts can enter digests as stored answers, so they must not change.
@@ -81,12 +90,28 @@ pub(super) enum Refused {
     NoSource,
     #[error("ERR source '{0}' cannot be removed; keep it in SOURCES, or drop the stream")]
     RemovedSource(String),
+    #[error("ERR SOURCES lacks source '{0}'; keep it there, or remove it with RETIRE")]
+    OmittedSource(String),
+    #[error("ERR the stream has no source '{0}' to retire; EVENT.CONFIG stream lists them")]
+    NothingToRetire(String),
+    #[error("ERR source '{0}' has held events or an open gap; retire it once they are released")]
+    BusySource(String),
     #[error("ERR LAG has no effect without SOURCES; declare them, or set IDLE to hold every event")]
     LagWithoutSources,
     #[error("TOOEARLY timestamp {ts} is after {limit}; check the producer's clock and unit (ns), or raise {option}")]
     TooEarly { ts: u64, limit: u64, option: &'static str },
     #[error("FORGOTTEN sequence number {0} is too old to tell whether it has arrived; send the event with a new one")]
     Forgotten(u64),
+    #[error(
+        "DUPLICATE sequence number {0} was used by another event, or by one that was too late; send this one with a new \
+         number, or RETIRE the source to start its numbers again"
+    )]
+    Reused(u64),
+    #[error(
+        "FORGOTTEN sequence number {0} was used, and the stream has forgotten too many ids to tell by which event; send a \
+         new event with a new number"
+    )]
+    MaybeReused(u64),
     #[error("ERR the event takes {0} bytes, more than an eighth of the stream's MEMORY; raise that")]
     TooLarge(usize),
     #[error("OVERLOAD 1000 the stream's buffer is full; advance its watermark, or retry in 1000 us")]
@@ -112,16 +137,19 @@ impl Stream {
     // ---- commands ----
 
     pub(super) fn configure(&mut self, entry: &mut Entry<'_, '_>, mut changes: StreamOptions) -> Result<(), Refused> {
+        let retired = changes.retire.iter().map(|name| self.check_retirement(name)).collect::<Result<Vec<_>, _>>()?;
         if let Some(lag) = changes.lag.filter(|_| entry.is_revised) {
-            if !lag.is_zero() && self.options.sources.is_empty() && changes.sources.is_none() {
+            if !lag.is_zero() && self.options.declared().count() == retired.len() && changes.sources.is_none() {
                 return Err(Refused::LagWithoutSources);
             }
             changes.idle = changes.idle.or(self.options.default_idle(lag));
         }
-        self.options = self.options.with(changes).map_err(|source| Refused::RemovedSource(shown(source)))?;
-        self.sources.grow_to(self.options.sources.len());
+        let omitted = if entry.is_revised_again { Refused::OmittedSource } else { Refused::RemovedSource };
+        self.options = self.options.with(changes).map_err(|source| omitted(shown(source)))?;
+        self.begin(entry);
+        retired.into_iter().for_each(|source| self.sources.retire(source));
+        self.sources.declare(&self.options.sources, self.clock.now);
         self.sources.trim(0, self.options.share(SKIPPED));
-        self.begin(entry.context.at);
         self.advance(entry, STEPS_PER_ENTRY);
         Ok(())
     }
@@ -130,10 +158,15 @@ impl Stream {
     pub(super) fn add(&mut self, entry: &mut Entry<'_, '_>, new: &NewEvent<'_>) -> Result<Option<Admission>, Refused> {
         let (id, time) = (entry.context.at.id, self.own_time(entry.context.at.time));
         let (ts, origin) = self.check_origin(&new.origin, entry.wall)?;
-        // An earlier leader's clock may have been ahead. Just below the watermark, the event is released at once and in order.
+        // An earlier leader's clock may have been ahead. With the last timestamp that may have been released, the event
+        // is released at once and in order.
         let is_stamped = entry.is_revised && new.origin.ts.is_none();
-        let ts = if is_stamped { ts.max(self.sources.watermark().saturating_sub(1)) } else { ts };
+        let released = self.sources.watermark().saturating_sub(1).max(split(self.buffer.waited_below()).0);
+        let (is_behind, ts) = if is_stamped { (ts < released, ts.max(released)) } else { (false, ts) };
         let seen = origin.map_or(Seen::No, |origin| self.sources.seen(origin));
+        if seen == Seen::Yes && entry.is_revised_again {
+            self.check_retry(new)?;
+        }
         let is_awaited = new.id.is_some_and(|id| self.buffer.is_awaited(id));
         let admission = match (seen, self.options.late) {
             (Seen::Forgotten, _) => return Err(Refused::Forgotten(new.origin.sequence.unwrap_or(0))),
@@ -142,7 +175,8 @@ impl Stream {
             (_, late) if is_awaited || late == LatePolicy::Apply => Some(Admission::Late),
             (_, late) => (late == LatePolicy::Side).then_some(Admission::Side),
         };
-        let event = admission.filter(|admission| *admission != Admission::Duplicate).map(|_| stored(new, ts, time));
+        let event =
+            admission.filter(|admission| *admission != Admission::Duplicate).map(|_| stored(new, (ts, time), entry));
         let (size, unseen) = (event.as_ref().map_or(0, Item::size), origin.filter(|_| seen == Seen::No));
         if size > self.options.share(SIDE) {
             return Err(Refused::TooLarge(size));
@@ -153,12 +187,12 @@ impl Stream {
         let is_slot_full = early + size > 0 && !entry.has_room;
         if is_slot_full || !(self.fits(held, HELD_ORDINARY) || (self.fits(held, HELD) && is_urgent())) {
             if let Some(origin) = origin.filter(|_| entry.is_revised) {
-                self.record_backpressure(entry.context.at, origin.source);
+                self.record_backpressure(entry, origin.source);
             }
             return Err(if is_slot_full { Refused::SlotFull } else { Refused::Full });
         }
 
-        self.begin(entry.context.at);
+        self.begin(entry);
         self.received += 1;
         if let Some(origin) = origin {
             self.sources.hear(origin.source, time);
@@ -176,7 +210,11 @@ impl Stream {
                 if admission == Some(Admission::Side) {
                     self.finish(entry, List::Side, *event, Box::default());
                 } else {
-                    self.hold(sort_key(ts, origin, id.index), origin, event);
+                    let key = sort_key(ts, origin, id.index);
+                    self.hold(key, origin, event);
+                    if is_behind && self.is_revised_again {
+                        self.buffer.release_below(key + 1);
+                    }
                 }
             }
         }
@@ -187,10 +225,10 @@ impl Stream {
     /// Keeps a source active while it retries an event, which would be late if the watermark went on without it.
     ///
     /// If every held event waits for this very source, only its idleness can drain the buffer, so it is left to time out.
-    fn record_backpressure(&mut self, at: At, source: u8) {
+    fn record_backpressure(&mut self, entry: &Entry<'_, '_>, source: u8) {
         let can_drain = self.is_busy() || self.buffer.oldest_aside().is_some() || self.buffer.len() == 0;
         if can_drain || !self.sources.is_at_watermark(source) {
-            self.begin(at);
+            self.begin(entry);
             self.sources.hear(source, self.clock.now);
         }
     }
@@ -207,7 +245,7 @@ impl Stream {
 
     pub(super) fn heartbeat(&mut self, entry: &mut Entry<'_, '_>, heartbeat: &Heartbeat<'_>) -> Result<(), Refused> {
         let (ts, origin) = self.check_origin(heartbeat, entry.wall)?;
-        self.begin(entry.context.at);
+        self.begin(entry);
         if let Some(origin) = origin {
             // Behind a gap in a full buffer it is ignored. As mere activity it would keep a source from going idle
             // whose gap has no record to time out.
@@ -225,7 +263,7 @@ impl Stream {
 
     /// Evaluates timeouts, earliest first. Each waits until the stream is at rest, as moving on may cancel it.
     pub(super) fn tick(&mut self, entry: &mut Entry<'_, '_>) {
-        self.begin(entry.context.at);
+        self.begin(entry);
         let mut steps = self.advance(entry, STEPS_PER_ENTRY);
         while steps > 0
             && let Some((_, timeout)) = self.next_timeout().filter(|(due, _)| *due <= self.clock.now)
@@ -246,7 +284,14 @@ impl Stream {
             Timeout::Idle(source) => self.sources.set_idle(source),
             Timeout::Unwatched => {
                 let peak = self.buffer.peak_at(LogTime(self.clock.now.0.saturating_sub(self.options.idle)));
-                self.sources.force_watermark(peak.map_or(0, |ts| ts.saturating_add(1)));
+                let Some(peak) = peak else { return };
+                if self.is_revised_again {
+                    // More events with this timestamp may follow, so the watermark must not pass it.
+                    self.sources.force_watermark(split(peak).0);
+                    self.buffer.release_below(peak.saturating_add(1));
+                } else {
+                    self.sources.force_watermark(split(peak).0.saturating_add(1));
+                }
             }
             Timeout::Hold => match (self.buffer.take_oldest_aside(), self.options.missing) {
                 (Some(event), MissingPolicy::Apply) => self.buffer.assign_position(event),
@@ -265,14 +310,23 @@ impl Stream {
             return;
         }
         let Some(event) = self.buffer.take_ready() else { return };
-        self.begin(entry.context.at);
+        self.begin(entry);
         let mut answer = Vec::new();
-        entry.context.write(write, &mut AnswerSink::into(&mut answer));
+        if event.is_authorized {
+            entry.context.write_authorized(write, &mut AnswerSink::into(&mut answer));
+        } else {
+            entry.context.write(write, &mut AnswerSink::into(&mut answer));
+        }
         self.finish(entry, List::Applied, *event, result_of(&answer));
         self.advance(entry, STEPS_PER_ENTRY);
     }
 
-    fn begin(&mut self, At { id, time, .. }: At) {
+    fn begin(&mut self, entry: &Entry<'_, '_>) {
+        if entry.is_revised_again {
+            self.is_revised_again = true;
+            self.history.track_forgotten(self.sources.watermark());
+        }
+        let At { id, time, .. } = entry.context.at;
         let now = self.own_time(time);
         let resumed = if id.epoch == self.clock.epoch { self.clock.resumed } else { now };
         self.clock = Clock { now, epoch: id.epoch, resumed, ..self.clock };
@@ -317,14 +371,11 @@ impl Stream {
 
     /// Returns the timestamp and the origin of an event or heartbeat.
     fn check_origin(&self, given: &Heartbeat<'_>, wall: u64) -> Result<(u64, Option<Origin>), Refused> {
-        let Options { sources, ahead, until, .. } = &self.options;
+        let Options { ahead, until, .. } = &self.options;
         let source = match given.source {
-            None if sources.is_empty() => None,
+            None if self.options.declared().next().is_none() => None,
             None => return Err(Refused::NoSource),
-            Some(name) => {
-                let found = (0..).zip(sources).find(|(_, known)| *known == name);
-                Some(found.ok_or_else(|| Refused::UnknownSource(shown(name)))?.0)
-            }
+            Some(name) => Some(self.source_named(name).ok_or_else(|| Refused::UnknownSource(shown(name)))?),
         };
         let (ts, limit) = (given.ts.unwrap_or(wall), wall.saturating_add(*ahead));
         if *until > 0 && ts > *until {
@@ -333,6 +384,33 @@ impl Stream {
             Err(Refused::TooEarly { ts, limit, option: "AHEAD" })
         } else {
             Ok((ts, source.map(|source| Origin { source, sequence: given.sequence.unwrap_or(0) })))
+        }
+    }
+
+    fn source_named(&self, name: &[u8]) -> Option<u8> {
+        (0..).zip(&self.options.sources).find(|(_, known)| *known == name).map(|(source, _)| source)
+    }
+
+    /// Returns the index of a source that can be retired. Its successor's events could have the sort keys of held ones.
+    fn check_retirement(&self, name: &[u8]) -> Result<u8, Refused> {
+        let source = self.source_named(name).ok_or_else(|| Refused::NothingToRetire(shown(name)))?;
+        if self.sources.has_early(source) || self.buffer.has_waiting_of(source) {
+            return Err(Refused::BusySource(shown(name)));
+        }
+        Ok(source)
+    }
+
+    /// Checks that an event whose sequence number was seen before may be a retry. One with an id that the stream would
+    /// remember is not. A timestamp of the leader's does not show how old a retry is.
+    fn check_retry(&self, new: &NewEvent<'_>) -> Result<(), Refused> {
+        let sequence = new.origin.sequence.unwrap_or(0);
+        let forgotten_below =
+            if self.is_revised_again { self.history.forgotten_below() } else { self.sources.watermark() };
+        match new.origin.ts {
+            _ if new.id.is_none_or(|id| self.knows(id)) => Ok(()),
+            Some(ts) if ts < forgotten_below => Ok(()),
+            None if forgotten_below > 0 => Err(Refused::MaybeReused(sequence)),
+            Some(_) | None => Err(Refused::Reused(sequence)),
         }
     }
 
@@ -358,13 +436,18 @@ impl Stream {
     }
 
     fn next_timeout(&self) -> Option<(LogTime, Timeout)> {
-        let after = |since: LogTime, ns| since.max(self.clock.resumed).after(ns);
+        // Logged time pauses while there is no leader. Before feature version 7, a new one also restarts these timeouts.
+        let after_with_grace = |since: LogTime, ns: u64, grace_ns| {
+            let grace_ns = if self.is_revised_again { ns.min(grace_ns) } else { ns };
+            if grace_ns == 0 { since.after(ns) } else { since.after(ns).max(self.clock.resumed.after(grace_ns)) }
+        };
+        let after = |since, ns| after_with_grace(since, ns, RECONNECT_NS);
         let sources = self.sources.awaited().map(|(source, gap, since)| match gap {
             Some(gap) => (after(since, self.options.gap), Timeout::Gap(gap)),
             None => (after(since, self.options.idle), Timeout::Idle(source)),
         });
         let unwatched = self.buffer.oldest_queued().filter(|_| !self.sources.is_any_counting());
-        let unwatched = unwatched.map(|since| (after(since, self.options.idle), Timeout::Unwatched));
+        let unwatched = unwatched.map(|since| (after_with_grace(since, self.options.idle, 0), Timeout::Unwatched));
         let hold = self.buffer.oldest_aside().map(|since| (since.after(self.options.hold), Timeout::Hold));
         sources.chain(unwatched).chain(hold).min_by_key(|(due, _)| *due)
     }
@@ -444,8 +527,12 @@ impl Stream {
     pub(super) fn encode_head(&self, out: &mut Vec<u8>) {
         let (Self { created, received, side, rejected, .. }, Clock { now, epoch, resumed, behind }) =
             (self, self.clock);
-        let source_count = self.options.sources.len() as u64;
+        let source_count = self.options.sources.len() as u64 | if self.is_revised_again { REVISED_AGAIN } else { 0 };
         push_numbers(out, &[created.0, now.0, epoch.0, resumed.0, *received, *side, *rejected, source_count, behind]);
+        if self.is_revised_again {
+            let (ts, tie) = split(self.buffer.waited_below());
+            push_numbers(out, &[ts, tie, self.history.forgotten_below()]);
+        }
         self.sources.encode_head(out);
         self.buffer.encode_head(out);
         self.history.encode_head(out);
@@ -500,23 +587,36 @@ impl Stream {
     }
 
     /// Completes the installed items with the head. `None` if that is malformed or contradicts them.
-    pub(super) fn with_head(self, head: &[u8]) -> Option<Self> {
-        let ([created, now, epoch, resumed, received, side, rejected, source_count, behind], head) = numbers(head)?;
+    pub(super) fn with_head(mut self, head: &[u8]) -> Option<Self> {
+        let ([created, now, epoch, resumed, received, side, rejected, packed, behind], mut head) = numbers(head)?;
+        let (is_revised_again, source_count) = (packed & REVISED_AGAIN != 0, packed & !REVISED_AGAIN);
+        if is_revised_again {
+            let ([ts, tie, forgotten_below], rest) = numbers(head)?;
+            self.buffer.release_below(join(ts, tie));
+            self.history.track_forgotten(forgotten_below);
+            head = rest;
+        }
         let (sources, head) = self.sources.with_head(usize::try_from(source_count).ok()?, head)?;
         let (mut buffer, head) = self.buffer.with_head(head)?;
         let (history, head) = self.history.with_head(head)?;
-        let options = Options::default().with(StreamOptions::decode(head)?).ok()?;
+        let options = Options::decode(head)?;
         buffer.pass(sources.watermark());
         let clock = Clock { now: LogTime(now), epoch: Epoch(epoch), resumed: LogTime(resumed), behind };
+        let created = LogIndex(created);
         let stream =
-            Self { created: LogIndex(created), options, clock, sources, buffer, history, received, side, rejected };
-        let is_valid = stream.options.sources.len() as u64 == source_count && created.max(received) < 1 << 62;
+            Self { created, is_revised_again, options, clock, sources, buffer, history, received, side, rejected };
+        let is_valid = stream.options.sources.len() as u64 == source_count
+            && created.0.max(received) < 1 << 62
+            && split(stream.buffer.waited_below()).0 <= stream.sources.watermark();
         (is_valid && stream.counts().is_balanced()).then_some(stream)
     }
 }
 
-fn stored(new: &NewEvent<'_>, ts: u64, arrived: LogTime) -> Box<Event> {
+fn stored(new: &NewEvent<'_>, times: (u64, LogTime), entry: &Entry<'_, '_>) -> Box<Event> {
     let mut write = Vec::new();
     new.write.inspect(|command| command.encode_into(&mut write));
-    Event::new((ts, arrived), [new.id.unwrap_or_default(), new.payload, &write], new.dependencies.iter().copied())
+    let mut event =
+        Event::new(times, [new.id.unwrap_or_default(), new.payload, &write], new.dependencies.iter().copied());
+    event.is_authorized = entry.is_revised_again;
+    event
 }

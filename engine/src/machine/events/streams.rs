@@ -321,7 +321,8 @@ impl ModuleState for Streams {
                 let has_room = self.sums.slot_bytes.get(&name.0).is_none_or(|bytes| *bytes < SLOT_BYTES_MAX);
                 let wall = command.time.unsigned_abs().min(TIMESTAMP_MAX);
                 let is_revised = Extension::of(command).is_some_and(|extension| extension.is_revised());
-                let entry = &mut Entry { context, stream: command.key, wall, has_room, is_revised };
+                let is_revised_again = Extension::of(command).is_some_and(|extension| extension.is_revised_again());
+                let entry = &mut Entry { context, stream: command.key, wall, has_room, is_revised, is_revised_again };
                 if let Err(refused) = self.change(name, entry, logged, answer) {
                     answer.error_with(|| refused.to_string());
                 }

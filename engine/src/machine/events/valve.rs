@@ -18,6 +18,8 @@ pub(super) struct Valve {
 pub(super) struct Input {
     pub(super) mark: u64,
     pub(super) is_active: bool,
+    /// Whether it is out of use, and so stays idle at a restart.
+    pub(super) is_retired: bool,
 }
 
 impl Valve {
@@ -45,9 +47,22 @@ impl Valve {
         }
     }
 
-    /// Makes every input active, with its mark at the watermark.
+    /// Takes an input out of use. It goes idle first, so its mark counts once more.
+    pub(super) fn retire(&mut self, input: u8) {
+        self.set_active(input, false);
+        self.inputs[usize::from(input)] = Input { is_retired: true, ..Input::default() };
+    }
+
+    /// Puts a retired input to use again, as a new one. Returns whether it was retired.
+    pub(super) fn reuse(&mut self, input: u8) -> bool {
+        core::mem::take(&mut self.inputs[usize::from(input)].is_retired)
+    }
+
+    /// Makes every input that is in use active, with its mark at the watermark.
     pub(super) fn restart(&mut self) {
-        self.inputs.fill(Input { mark: self.watermark, is_active: true });
+        for input in self.inputs.iter_mut().filter(|input| !input.is_retired) {
+            (input.mark, input.is_active) = (self.watermark, true);
+        }
     }
 
     /// Raises the watermark regardless of the inputs.

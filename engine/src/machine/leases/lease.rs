@@ -318,6 +318,10 @@ pub(in crate::machine) fn check(
         Fencing::Required if database::is_flush(command) => check_key(leases, at, fence, command.key),
         Fencing::Required => descriptor.keys.of(command).try_for_each(|key| check_key(leases, at, fence, key)),
         Fencing::Optional if fence.is_some() => check_key(leases, at, fence, command.key),
+        Fencing::Deferring => {
+            check_key(leases, at, fence, command.key)?;
+            command.nested().try_for_each(|nested| check(leases, at, fence, &nested))
+        }
         Fencing::Nested => command.nested().try_for_each(|nested| check(leases, at, fence, &nested)),
         Fencing::Optional | Fencing::Exempt => Ok(()),
     }

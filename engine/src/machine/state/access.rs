@@ -8,6 +8,7 @@ use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Op};
+use crate::machine::events::Streams;
 use crate::machine::extension::transaction;
 use crate::machine::keys::kv::{Moment, Relocation, deadline_after};
 use crate::machine::leases::lease::{self, LeaseVerb};
@@ -26,10 +27,12 @@ pub(crate) struct SweepTime {
 }
 
 impl State {
-    /// Whether a client must act before a deadline: a lease is held, or a pending request can expire.
+    /// Whether a client must act before a deadline: a lease is held, a pending request can expire, or a delay buffer
+    /// holds events.
     #[inline]
     pub(crate) fn awaits_clients(&self) -> bool {
-        self.lease_count() > 0 || (self.modules.totals().running > 0 && self.module::<WaitingList>().running() > 0)
+        let has_records = || self.module::<WaitingList>().running() > 0 || self.module::<Streams>().counts().held > 0;
+        self.lease_count() > 0 || (self.modules.totals().running > 0 && has_records())
     }
 
     /// Returns the holder of the lease that a command is about, if the command carries its token.

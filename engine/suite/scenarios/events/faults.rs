@@ -10,7 +10,7 @@ use quorate_engine::machine::events::reply::{EventState, Page, WriteResult};
 use quorate_engine::machine::events::{self, Heartbeat, List, NewEvent};
 
 use super::{BILL, HOUR, STREAM, Shop, event, sequenced};
-use crate::support::{A, B, C, Calls, G, config, get, grant, increment, set};
+use crate::support::{A, B, C, Calls, G, config, get, increment, set};
 
 /// Adds events in descending time order, each with an `INCR`.
 fn hold(shop: &mut Shop, count: u64) {
@@ -59,13 +59,13 @@ fn a_new_leader_releases_each_event_once_and_in_order() {
 }
 
 #[test]
-fn a_takeover_makes_no_source_idle() {
+fn a_source_has_time_to_find_a_new_leader() {
     let mut shop = Shop::start("ab", |options| options.idle = Some(Duration::from_secs(1)));
     shop.add(&sequenced(20, "second", 1));
     shop.0.run_for(950);
     shop.0.crash(A);
     shop.0.take_over(G, B);
-    shop.0.run_for(600);
+    shop.0.run_for(140);
     assert_eq!(shop.add(&event(10, "first").source(b"b", None)), "ACCEPTED");
 }
 
@@ -178,11 +178,10 @@ fn many_dependents_are_released_over_several_entries() {
 }
 
 #[test]
-fn a_write_meets_leases_limits_and_expiry_when_it_is_released() {
+fn a_write_meets_limits_and_expiry_when_it_is_released() {
     let expiring = Command { flags: Flags::TTL, time: 10_000_000, ..set(BILL, b"5") };
     let append = Command { value: &[b'x'; 600], ..Command::new(Op::Append, BILL) };
     for (before, write, result) in [
-        (grant(STREAM, b"A", 1_000_000), increment(BILL), "LEASEREQUIRED"),
         (set(BILL, b"text"), increment(BILL), "ERR"),
         (append, append, "ERR"),
         (set(BILL, b"x"), append, "601"),

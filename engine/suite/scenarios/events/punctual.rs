@@ -1,6 +1,5 @@
 //! Events that arrive in time are not late, whatever the buffer, the defaults or the leader's clock do.
 
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{EntryId, Epoch, LogIndex};
 use quorate_engine::machine::answer::{Answer, AnswerSink};
 use quorate_engine::machine::state::State;
@@ -8,6 +7,7 @@ use quorate_engine::slots::{SlotMap, slot_of};
 use quorate_engine::time::LogTime;
 
 use super::*;
+use crate::support::{B, C};
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -111,4 +111,74 @@ fn an_event_stamped_by_the_leader_is_never_late() {
         assert_eq!(shop.list(List::Applied), "ahead a b");
         assert!(shop.page(List::Applied, "0").events.is_sorted_by_key(|event| event.ts));
     }
+}
+
+/// Returns an event of source `f`, if `sources` declares it.
+fn from<'a>(sources: &'a str, ts: u64, id: &'a str) -> NewEvent<'a> {
+    if sources.is_empty() { event(ts, id) } else { event(ts, id).source(b"f", None) }
+}
+
+#[test]
+fn events_that_share_a_timestamp_are_each_held_and_none_is_late() {
+    for sources in ["", "f", "fs"] {
+        let mut shop = Shop::start(sources, |_| {});
+        for (count, id) in (0..).zip(["one", "two", "three"]) {
+            assert_eq!(shop.add(&from(sources, SECOND, id)), "ACCEPTED");
+            shop.0.run_for(90);
+            assert_eq!(shop.counts(), [count + 1, count, 0, 0, 1]);
+            shop.0.run_for(210);
+        }
+        assert_eq!(shop.list(List::Applied), "one two three");
+        assert_eq!(shop.code(events::watermark(STREAM)), SECOND.to_string());
+        assert_eq!(shop.add(&from(sources, SECOND - 1, "older")), "TOOLATE");
+    }
+}
+
+#[test]
+fn an_event_does_not_leave_with_an_earlier_one_of_its_timestamp() {
+    let mut shop = Shop::start("", |_| {});
+    shop.add(&event(SECOND, "one"));
+    shop.0.run_for(60);
+    shop.add(&event(SECOND, "two"));
+    for applied in ["one", "one two"] {
+        shop.0.run_for(60);
+        assert_eq!(shop.list(List::Applied), applied);
+        shop.0.check();
+    }
+}
+
+#[test]
+fn at_version_6_idleness_still_passes_the_newest_timestamp() {
+    let mut shop = Shop::start_at(FeatureVersion::V6, "", |_| {});
+    shop.add(&event(SECOND, "one"));
+    shop.0.run_for(300);
+    assert_eq!(shop.add(&event(SECOND, "two")), "TOOLATE");
+}
+
+#[test]
+fn a_change_of_leader_does_not_restart_a_delay() {
+    for (sources, is_planned) in [("", true), ("", false), ("f", true), ("fs", false)] {
+        let mut shop = Shop::start(sources, |options| options.idle = Some(Duration::from_secs(1)));
+        shop.add(&from(sources, SECOND, "bet"));
+        shop.0.run_for(800);
+        if !is_planned {
+            shop.0.crash(A);
+        }
+        shop.0.take_over(G, B);
+        shop.0.run_for(190);
+        assert_eq!(shop.why("bet").state, EventState::Held);
+        shop.0.run_for(220);
+        assert_eq!(shop.why("bet").state, EventState::Applied);
+    }
+}
+
+#[test]
+fn a_source_does_not_go_idle_while_the_leader_has_no_quorum() {
+    let mut shop = Shop::start("fs", |options| options.idle = Some(Duration::from_millis(500)));
+    shop.add(&fast(20));
+    [B, C].into_iter().for_each(|node| shop.0.pause(node));
+    shop.0.run_for(1_000);
+    [B, C].into_iter().for_each(|node| shop.0.resume(node));
+    shop.0.run_for(100);
+    assert_eq!(shop.add(&event(10, "slow").source(b"s", None)), "ACCEPTED");
 }

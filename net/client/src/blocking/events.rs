@@ -30,7 +30,7 @@ use crate::wire::Level;
 /// # Errors
 /// As [`Client::execute`], and [`RequestError::InvalidEvent`] for an argument out of range.
 impl Client {
-    /// Creates a stream or changes its options.
+    /// Creates a stream, changes its options or [retires](StreamOptions::retire) sources.
     pub fn event_config(&mut self, stream: &[u8], options: &StreamOptions) -> Result<(), RequestError> {
         self.event_request(options.build(stream), Level::Commit, |_| Some(()))
     }

@@ -7,6 +7,7 @@
 //! far-future events, with dependencies that are later, absent or cyclic. It checks that
 //! - the watermark never falls, never passes what was sent, and gets past a silent source in time;
 //! - an event is released after its dependencies, and in timestamp order unless it says why not;
+//! - the copy of an admitted event is never taken for another event with its sequence number;
 //! - a reader misses no position without `reset`, and every admitted event is accounted for.
 //!
 //! Both check that each event's `INCR` runs once. The judge compares the replicas' digests meanwhile (Agreement).
@@ -83,6 +84,8 @@ struct Planned {
 #[derive(Debug, Default)]
 struct Sent {
     events: BTreeMap<Vec<u8>, Planned>,
+    /// The ids of the events that the stream is known to have admitted.
+    kept: BTreeSet<String>,
     admitted: u64,
     /// What an orderly stream must release next.
     expected: VecDeque<String>,
@@ -102,7 +105,7 @@ struct Reader {
 #[derive(Debug)]
 struct Stall {
     of: (Epoch, Option<Vec<u8>>),
-    /// Set by the second poll. The first may precede the stream's first entry in the epoch, which restarts `IDLE` and `GAP`.
+    /// Set by the second poll. The first may precede the stream's first entry in the epoch, which extends `IDLE` and `GAP`.
     since: Option<Duration>,
     overdue_polls: u32,
 }
@@ -190,12 +193,19 @@ impl Producer {
         let is_error = |code: &[u8]| matches!(head, Answer::Error(text) if text.starts_with(code));
         let admission = Admission::parse(answer);
         self.sent.admitted += u64::from(admission.is_some_and(|admission| admission != Admission::Duplicate));
+        self.sent.kept.extend(admission.filter(|it| *it != Admission::Duplicate).map(|_| planned.id.clone()));
         assert_eq!(is_error(b"TOOEARLY"), planned.ts > 2 * WALL_NS.unsigned_abs(), "{planned:?}: {head:?}");
         match admission {
             Some(Admission::Accepted | Admission::Duplicate) => None,
             _ if self.is_orderly => panic!("{planned:?} was answered {head:?}"),
             Some(Admission::Late | Admission::Side) => Some(LATE),
             None if is_error(b"TOOLATE") => Some(LATE),
+            // From feature version 7, for the copy of an event that was rejected as late.
+            None if is_error(b"DUPLICATE") => {
+                let is_known = self.sent.kept.contains(&planned.id);
+                assert!(!is_known, "a retry was taken for another event: {planned:?}");
+                None
+            }
             None if is_error(b"OVERLOAD") => Some(FULL),
             None if is_error(b"TOOEARLY") || is_error(b"FORGOTTEN") => None,
             None => panic!("{planned:?} was answered {head:?}"),

@@ -55,6 +55,7 @@ static ROWS: &[CommandRow] = &[
         .args(&[
             STREAM,
             Argument::string("names").token("SOURCES").optional(),
+            Argument::string("retired-names").token("RETIRE").optional(),
             Argument::integer("lag-ms").token("LAG").optional(),
             Argument::integer("idle-ms").token("IDLE").optional(),
             Argument::integer("gap-ms").token("GAP").optional(),
@@ -181,13 +182,13 @@ fn configure(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError
     if request.args.len() == 2 {
         return submit(events::options(request.key()), Level::Commit, parts);
     }
-    let known = "SOURCES, LAG, IDLE, GAP, HOLD, AHEAD, UNTIL, MEMORY, LATE reject|apply|side and MISSING side|apply";
+    let known =
+        "SOURCES, RETIRE, LAG, IDLE, GAP, HOLD, AHEAD, UNTIL, MEMORY, LATE reject|apply|side and MISSING side|apply";
     let (mut options, mut changes) = (Options::new(request.args.skip(2), known), StreamOptions::default());
     while let Some(name) = options.next_name() {
         match name.as_bytes() {
-            b"SOURCES" => {
-                changes.sources = Some(options.value()?.split(|byte| *byte == b',').map(<[u8]>::to_vec).collect())
-            }
+            b"SOURCES" => changes.sources = Some(names(options.value()?)),
+            b"RETIRE" => changes.retire.extend(names(options.value()?)),
             b"LAG" => changes.lag = Some(options.milliseconds()?),
             b"IDLE" => changes.idle = Some(options.milliseconds()?),
             b"GAP" => changes.gap = Some(options.milliseconds()?),
@@ -201,6 +202,10 @@ fn configure(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError
         }
     }
     submit(changes.build(request.key()), Level::Commit, parts)
+}
+
+fn names(list: &[u8]) -> Vec<Vec<u8>> {
+    list.split(|byte| *byte == b',').map(<[u8]>::to_vec).collect()
 }
 
 fn add(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
@@ -299,6 +304,7 @@ fn option_args<'a>(options: &StreamOptions) -> Vec<Cow<'a, [u8]>> {
     let milliseconds = |duration: Option<Duration>| duration.map(|duration| text(duration.as_millis()));
     let values = [
         ("SOURCES", options.sources.as_ref().map(|sources| sources.join(&b',').into())),
+        ("RETIRE", (!options.retire.is_empty()).then(|| options.retire.join(&b',').into())),
         ("LAG", milliseconds(options.lag)),
         ("IDLE", milliseconds(options.idle)),
         ("GAP", milliseconds(options.gap)),
