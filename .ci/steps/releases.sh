@@ -1,7 +1,7 @@
 # Compatibility with earlier releases.
 
 # The releases that programs and stored data must stay compatible with.
-releases=(aae8265 64c88f1 06b8921e a579eaa4 62baa021)
+releases=(aae8265 64c88f1 06b8921e a579eaa4 62baa021 07cba7a6)
 
 # Copies the source of the release in $1. With today's profiles and serde features it reuses the compiled dependencies.
 copy_release() {
@@ -91,7 +91,7 @@ upgrade() {
     done
     export QUORATE_FIRST_RELEASE="$builds/released/quorate-${releases[0]}" QUORATE_RELEASED="$builds/released/quorate-${releases[1]}"
     export QUORATE_THIRD_RELEASE="$builds/released/quorate-${releases[2]}" QUORATE_FOURTH_RELEASE="$builds/released/quorate-${releases[3]}"
-    export QUORATE_FIFTH_RELEASE="$builds/released/quorate-${releases[4]}"
+    export QUORATE_FIFTH_RELEASE="$builds/released/quorate-${releases[4]}" QUORATE_SIXTH_RELEASE="$builds/released/quorate-${releases[5]}"
     build_examples
     cargo test --workspace --test cluster -- --ignored --test-threads 2 upgrade::
 }

@@ -1,4 +1,5 @@
-//! What the order book of commit 62baa021 stored: its instances in the other fixtures, and a dump, a journal and a snapshot.
+//! What the order books of commits 62baa021 and 07cba7a6 stored: their instances in the other fixtures, and their dumps, journals,
+//! snapshot and archive.
 //!
 //! Each book `TAGbook` took `OPEN 9` from the user `desk`, and was then dumped and journalled. It took a `SELL` of 5 at 101 that
 //! expires in a distant future, `BUY 7 101 3`, `WATCH 8` under a session lease, `BUY 8 90 4`, and an order that expired.
@@ -36,10 +37,14 @@ pub(super) fn assert_session_has_ended(cluster: &Cluster, tag: &str) {
 }
 
 #[test]
-fn a_released_journal_replays() {
+fn released_journals_and_archives_replay() {
     let cluster = start_exchange(&Shape::one());
     unpack("v5/machine", cluster.folder());
     assert_machine(&cluster, "replay book.dump book.journal", 0, "replayed 6 records");
+    unpack("v6/machine", cluster.folder());
+    unpack("v6/archive", &cluster.folder().join("archive"));
+    assert_machine(&cluster, "replay book.dump book.journal", 0, "replayed 6 records");
+    assert_machine(&cluster, "replay book.dump archive", 0, "replayed 6 records");
 }
 
 /// Loads a released snapshot in a cluster that still runs version 2 of the book, and then activates the version with maps.

@@ -1,7 +1,8 @@
 //! Upgrades of a `sync` cluster at feature version 3 or later.
 //!
 //! The order book example of each release wrote its fixtures: three joined nodes took the requests of `writes.txt` up to that
-//! version, a backup and a clean stop, took those requests again under another tag, and were killed.
+//! version, a backup and a clean stop, took those requests again under another tag, and were killed. For version 6, a
+//! cluster in `async` mode did the same, and one in `memory` mode ended with a second clean stop.
 
 use std::fs;
 
@@ -13,7 +14,7 @@ use super::{
     upgrade_two_nodes, wait_for_full_membership, wait_for_status,
 };
 use crate::backup::recreate;
-use crate::daemons::{Cluster, Shape, until};
+use crate::daemons::{Cluster, Shape, quorate, until};
 use crate::leases::{field, text};
 use crate::mixed_pipelines::run_key_commands;
 use crate::resp::Reply;
@@ -55,6 +56,19 @@ const VERSION_5: Release = Release {
         include_str!("../../fixtures/v5/writes.txt")
     ),
     cursor: include_str!("../../fixtures/v5/cursor"),
+};
+
+/// Commit 07cba7a6.
+const VERSION_6: Release = Release {
+    version: 6,
+    variable: "QUORATE_SIXTH_RELEASE",
+    writes: concat!(
+        include_str!("../../fixtures/v3/writes.txt"),
+        include_str!("../../fixtures/v4/writes.txt"),
+        include_str!("../../fixtures/v5/writes.txt"),
+        include_str!("../../fixtures/v6/writes.txt")
+    ),
+    cursor: include_str!("../../fixtures/v6/cursor"),
 };
 
 const COUNTING_SCRIPT: &str = "return redis.call('INCR', KEYS[1])";
@@ -105,6 +119,7 @@ fn assert_written(cluster: &Cluster, release: Release, tag: &str) {
         (5, "BITCOUNT @patched", 2),
         (5, "SCARD @renamed", 300),
         (5, "SCARD @shared", 299),
+        (6, "XLEN @claims", 1),
     ] {
         if release.version >= since {
             assert_eq!(ask(cluster, 1, &request.replace('@', tag)), Reply::Int(count), "{request}");
@@ -142,17 +157,45 @@ fn assert_fixture(cluster: &Cluster, release: Release, tag: &str) {
             show(&field(&ask(cluster, 1, &format!("WAITLIST.GET {tag}trade t1")), "said")).starts_with("[[by desk ")
         );
     }
+    if release.version >= 6 {
+        assert_records_of_version_6(cluster, tag);
+    }
 }
 
-fn open_disks_and_finalize(release: Release) {
-    let shape = Shape::joining(3).partitions(2).suspicion("1 s").set_text("node", "durability", "sync");
+/// Checks what the user `desk` and an ingest wrote under their ids, and the records that version 6 added to the fixtures.
+fn assert_records_of_version_6(cluster: &Cluster, tag: &str) {
+    let shown = |line: &str| show(&ask(cluster, 1, &line.replace('@', tag)));
+    assert_eq!(shown("XPENDING @claims workers"), "[1 1-1 1-1 [[bob 1]]]");
+    assert_eq!(shown("EVENT.ADD @buffer 2000 second ID e2 SOURCE web SEQ 2 DO INCR @released"), "DUPLICATE");
+    assert_eq!(shown("GET @released"), "1");
+    assert_eq!(field(&ask(cluster, 1, &format!("VV.GET {tag}stock")), "value"), Reply::bulk("5"));
+    let retry = format!("REQUEST.RUN {tag}sold ID order-4 DO INCR {tag}sold");
+    let sold = until("the group is led", || {
+        let mut desk = cluster.connect(1);
+        assert_eq!(desk.ask_line("AUTH desk pw"), Reply::ok());
+        Some(desk.ask_line(&retry)).filter(|reply| !matches!(reply, Reply::Error(_)))
+    });
+    assert_eq!(sold, Reply::Int(1), "the retry is recognised");
+    let file = cluster.folder().join("goals.csv");
+    fs::write(&file, "team,goals\nhome,2\naway,1\n").expect("the folder is writable");
+    let (source, command) = (format!("goals{}", &tag[1..2]), format!("INCRBY {{{tag}}}goals {{goals}}"));
+    let mut ingest = quorate();
+    ingest.args(["ingest", "-", "--format", "csv", "--sequence", "@line", "--source", &source, "--command", &command]);
+    let ingest = ingest.args(["--connect", &cluster.native(1)]).stdin(fs::File::open(file).expect("it was written"));
+    assert!(ingest.output().expect("the binary is built").status.success());
+    assert_eq!(shown("GET @goals"), "3", "the rows count once");
+}
+
+/// Prepares three nodes with the disks in a folder of the fixtures.
+fn with_disks(folder: &str, durability: &str) -> Cluster {
+    let shape = Shape::joining(3).partitions(2).suspicion("1 s").set_text("node", "durability", durability);
     // The nodes that joined have stored this lease.
     let shape = shape.fixed_lease("500 ms");
     let mut cluster = Cluster::launch(&shape.set_text("cluster", "id", "fixture"), &[false; 3]);
     for node in ALL {
         let data = cluster.folder().join(format!("data-{node}"));
-        unpack(&format!("v{}/data-{node}", release.version), &data);
-        unpack(&format!("v{}/saved-{node}", release.version), &saved(&cluster, node));
+        unpack(&format!("{folder}/data-{node}"), &data);
+        unpack(&format!("{folder}/saved-{node}"), &saved(&cluster, node));
         // The nodes have other ports now.
         let record = fs::read_to_string(data.join("cluster.json")).expect("it was unpacked");
         let moved = |record: String, other| {
@@ -161,12 +204,18 @@ fn open_disks_and_finalize(release: Release) {
         fs::write(data.join("cluster.json"), ALL.into_iter().fold(record, moved)).expect("the folder is writable");
         cluster.node_mut(node).binary = Some(crate::order_book::program());
     }
-    let assert_whole = |cluster: &Cluster, version| {
-        wait_for_status(cluster, 1, version, &json!({"1": LATEST, "2": LATEST, "3": LATEST}));
-        ["{a}", "{b}"].into_iter().for_each(|tag| assert_fixture(cluster, release, tag));
-    };
+    cluster
+}
+
+fn assert_whole(cluster: &Cluster, release: Release, version: u8) {
+    wait_for_status(cluster, 1, version, &json!({"1": LATEST, "2": LATEST, "3": LATEST}));
+    ["{a}", "{b}"].into_iter().for_each(|tag| assert_fixture(cluster, release, tag));
+}
+
+fn open_disks_and_finalize(release: Release) {
+    let mut cluster = with_disks(&format!("v{}", release.version), "sync");
     start(&mut cluster, &ALL);
-    assert_whole(&cluster, release.version);
+    assert_whole(&cluster, release, release.version);
     let written = release.cursor.trim();
     let (cursor, now) = (Cursor::parse(written.as_bytes()).expect("a cursor"), next_cursor(&cluster, 1));
     let now = Cursor::parse(now.as_bytes()).expect("a cursor");
@@ -178,13 +227,21 @@ fn open_disks_and_finalize(release: Release) {
     }
     assert_eq!(ask(&cluster, 1, "EXISTS {n}bits {n}sketch"), Reply::Int(0));
     large_keys::assert_large_write_is_refused_below_version_5(&cluster, release.version);
-    assert!(ask(&cluster, 1, "MACHINE ACTIVATE book").error().contains("upgrade finalize"), "it has maps");
+    if release.version < 6 {
+        assert!(ask(&cluster, 1, "MACHINE ACTIVATE book").error().contains("upgrade finalize"), "it has maps");
+    }
     cli(&cluster, 1, &["upgrade", "finalize"]).expect("all nodes are upgraded");
     kill_and_start(&mut cluster);
-    assert_whole(&cluster, LATEST);
+    assert_whole(&cluster, release, LATEST);
     if release.version >= 5 {
         ["{a}", "{b}"].into_iter().for_each(|tag| machines::assert_session_continues(&cluster, tag));
+    }
+    if release.version == 5 {
         machines::assert_snapshot_loads_and_is_upgraded(&cluster);
+    }
+    if release.version >= 6 {
+        ask(&cluster, 1, "EVENT.WATERMARK {b}buffer 3000 SOURCE web SEQ 2");
+        until("the held event is released", || (ask(&cluster, 1, "GET {b}released") == Reply::bulk("2")).then_some(()));
     }
     for line in NEEDS_VERSION_4 {
         let reply = ask(&cluster, 1, line);
@@ -291,4 +348,42 @@ fn a_backup_of_version_5_is_restored_whole() {
 #[ignore = "needs the released binary"]
 fn a_sync_cluster_of_version_5_is_upgraded_under_load() {
     upgrade_under_load(VERSION_5);
+}
+
+#[test]
+fn disks_of_version_6_open_whole_before_and_after_finalizing() {
+    open_disks_and_finalize(VERSION_6);
+}
+
+#[test]
+fn a_clean_stop_of_version_6_resumes_whole() {
+    let mut cluster = with_disks("v6/stopped", "memory");
+    start(&mut cluster, &ALL);
+    assert_whole(&cluster, VERSION_6, 6);
+    assert_eq!(cluster.loss_gen_of_a_reply(1), 0);
+}
+
+#[test]
+fn a_crash_of_version_6_in_async_mode_continues_from_its_disks() {
+    let mut cluster = with_disks("v6/async", "async");
+    start(&mut cluster, &ALL);
+    for tag in ["{a}", "{b}"] {
+        until("the loss is accepted", || {
+            drop(cli(&cluster, 1, &["core", "accept-loss", "--all"]));
+            cluster.try_status(1)?;
+            (cluster.connect(1).ask(&["EXISTS", &format!("{tag}list")]) == Reply::Int(1)).then_some(())
+        });
+    }
+    assert_whole(&cluster, VERSION_6, 6);
+}
+
+#[test]
+fn a_backup_of_version_6_is_restored_whole() {
+    restore_backup(VERSION_6);
+}
+
+#[test]
+#[ignore = "needs the released binary"]
+fn a_sync_cluster_of_version_6_is_upgraded_under_load() {
+    upgrade_under_load(VERSION_6);
 }
