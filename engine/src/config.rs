@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
 use crate::base::slots::{SlotMap, SlotRange};
-use crate::base::time::nanos;
+use crate::base::time::{held_ns, nanos};
 use crate::machine::custom::Machines;
 use crate::machine::hosted::Maker;
 use crate::machine::state::Application;
@@ -26,7 +26,7 @@ pub(crate) use lease::LeaseLength;
 pub const READ_LEASE_MAX: Duration = Duration::from_secs(10);
 /// Largest string value a node can be configured to accept, in bytes; the state machine's own limit is the same.
 pub const VALUE_BYTES_MAX: usize = crate::machine::keys::strings::STRING_BYTES_MAX;
-/// Bound on the relative rate of any two clocks, in parts per million: a lease is that much shorter for its holder.
+/// How far the lasting rates of two healthy clocks differ at most, in parts per million. A node beyond that may not lead.
 pub const CLOCK_DRIFT_PPM: u64 = 20_000;
 /// One group's uncommitted entries may use the log memory divided by this.
 pub const UNCOMMITTED_SHARE: usize = 8;
@@ -386,7 +386,7 @@ impl Settings {
 
     /// Returns how long something that was granted for this time lasts for its holder.
     pub(crate) fn held(&self, granted: Duration) -> Duration {
-        Duration::from_nanos(lease::held_ns(nanos(granted)))
+        Duration::from_nanos(held_ns(nanos(granted)))
     }
 
     /// Returns the size of the log's pool, for so many groups.

@@ -65,3 +65,12 @@ pub(crate) fn earlier<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
         (None, other) => other,
     }
 }
+
+/// Returns for how long the holder of a lease may rely on it by its own clock: four fifths of what the granter measures.
+///
+/// A time daemon corrects an offset by changing the clock's rate, too briefly to be detected. chrony's default goes to 8.3%, and
+/// Linux allows 10%. A holder that slow beside a granter that fast needs a margin of 18.2%, and the rest covers their drift.
+#[inline]
+pub(crate) const fn held_ns(granted_ns: u64) -> u64 {
+    granted_ns - granted_ns.div_ceil(5)
+}

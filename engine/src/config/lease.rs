@@ -13,8 +13,8 @@
 
 use core::time::Duration;
 
-use super::{CLOCK_DRIFT_PPM, Settings};
-use crate::base::time::{Instant, nanos};
+use super::Settings;
+use crate::base::time::{Instant, held_ns, nanos};
 
 /// The shortest lease for reads. A failover waits this long, and reads wait for followers that stall for half of it.
 /// At 15 ms, the renewals of 64 groups cost about 5% of the read rate.
@@ -75,12 +75,6 @@ impl LeaseLength {
     }
 }
 
-/// Shortens a grant by the clock drift.
-#[inline]
-pub(super) fn held_ns(granted_ns: u64) -> u64 {
-    granted_ns.saturating_sub(granted_ns.div_ceil(1_000_000) * CLOCK_DRIFT_PPM)
-}
-
 /// Chooses the length of the lease for plain reads.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ShortLease {
@@ -118,6 +112,16 @@ mod tests {
         for length in (0..=STEPS).map(LeaseLength) {
             assert_eq!(LeaseLength::decode(length.encode(last), &adaptive()), (last, length));
             assert_eq!(LeaseLength::decode(length.encode(late), &adaptive()), (late, LeaseLength::FULL));
+        }
+    }
+
+    #[test]
+    fn a_lease_ends_for_a_slewed_holder_before_it_does_for_a_slewed_granter() {
+        let settings = adaptive();
+        for length in (1..=STEPS).map(LeaseLength) {
+            let held_ns = length.held_until(Instant(1), &settings).0 - 1;
+            // In true time, with the holder's clock a tenth slow and the granter's a tenth fast.
+            assert!(held_ns * 10 / 9 < length.granted_ns(&settings) * 10 / 11, "{length:?}");
         }
     }
 

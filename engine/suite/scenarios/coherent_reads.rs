@@ -243,7 +243,7 @@ fn other_threads_stop_serving_when_the_owner_is_paused() {
     let threads = Threads::of(&mut cluster);
     cluster.pause(C);
     let goal = score(&mut cluster, "2-0");
-    cluster.run_for(LEASE / 2);
+    cluster.run_for(LEASE / 4);
     threads.assert(&cluster, [None, None, Some("1-0")]);
     while cluster.end(goal).is_none() {
         cluster.run_for(1);
@@ -259,4 +259,16 @@ fn a_seal_stops_other_threads_before_their_lease_ends() {
     cluster.take_over(G, B);
     cluster.settle();
     threads.assert(&cluster, [None; 3]);
+}
+
+/// When the others' clocks, slewed a twelfth fast, show the end of the lease, one that is a twelfth slow shows 11/13 of it.
+#[test]
+fn a_leader_with_a_slewed_clock_stops_answering_before_its_lease_ends_elsewhere() {
+    let mut cluster = three_readers();
+    cluster.write(b"other", b"renews the lease");
+    [B, C].into_iter().for_each(|node| cluster.pause(node));
+    cluster.run_for(LEASE * 11 / 13);
+    let read = cluster.get(b"match");
+    cluster.settle();
+    assert_eq!(cluster.end(read), None);
 }

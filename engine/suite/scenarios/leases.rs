@@ -42,7 +42,7 @@ fn a_lease_refuses_other_writers_but_not_readers() {
     let mut cluster = three();
     let first = ask(&mut cluster, PX, "A", 5_000, 0);
     let token = granted(&cluster, first);
-    assert!(cluster.told(first).contains("ttl_us: 5000000, clock_bound_us: 100000"), "{}", cluster.told(first));
+    assert!(cluster.told(first).contains("ttl_us: 5000000, clock_bound_us: 1000000"), "{}", cluster.told(first));
     let second = ask(&mut cluster, PX, "B", 5_000, 0);
     assert!(cluster.told(second).starts_with("LEASEHELD px:ACME is leased to A, who has it for 5000 ms from each"));
     assert!(cluster.call(set(PX, b"95")).starts_with("LEASEREQUIRED px:ACME is leased to A"));
@@ -147,7 +147,7 @@ fn renewal_release_and_transfer_need_the_token() {
     for _ in 0..5 {
         cluster.run_for(60);
         let renewed = cluster.call_fenced(token, lease(LeaseVerb::KeepAlive, PX));
-        assert_eq!(renewed, format!("{{token: {token}, ttl_us: 100000, clock_bound_us: 2000}}"));
+        assert_eq!(renewed, format!("{{token: {token}, ttl_us: 100000, clock_bound_us: 20000}}"));
     }
     assert_starts(&cluster.call(lease(LeaseVerb::Release, PX)), "LEASEREQUIRED");
     let passed = cluster.call_fenced(token, Command { value: b"B", ..lease(LeaseVerb::Transfer, PX) });

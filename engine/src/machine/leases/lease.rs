@@ -30,7 +30,7 @@ use super::renewals::Renewals;
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::planted;
 use crate::base::slots::hash_tag;
-use crate::base::time::{LogTime, nanos};
+use crate::base::time::{LogTime, held_ns, nanos};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op};
 use crate::machine::database;
@@ -50,9 +50,6 @@ pub const HOLDER_BYTES_MAX: usize = 128;
 /// The flags of a [`LeaseVerb::Grant`] of a session lease, whose name must have a hash tag. It lives in that slot and protects no
 /// key. Needs feature version 5.
 pub const GRANT_SESSION: Flags = Flags(9);
-
-/// Parts per thousand by which the rates of two clocks may differ.
-const CLOCK_BOUND_PERMILLE: u64 = 20;
 
 /// A lease subcommand. The numbers are part of the log and wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -653,7 +650,7 @@ fn answer_held(held: &Held, time: LogTime, answer: &mut AnswerSink<'_>) {
     answer.word("ttl_us");
     answer.int(micros(ttl));
     answer.word("clock_bound_us");
-    answer.int(micros(ttl / 1000 * CLOCK_BOUND_PERMILLE));
+    answer.int(micros(ttl - held_ns(ttl)));
 }
 
 fn micros(ns: u64) -> i64 {
