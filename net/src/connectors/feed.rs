@@ -13,7 +13,7 @@
 //!
 //! # Bounds
 //! A row has at most [`ROW_BYTES_MAX`] bytes and makes at most [`WRITES_MAX`] writes. A file is read as it is needed,
-//! never whole. Buffers are reused from row to row.
+//! unless its newest row comes first. Buffers are reused from row to row.
 
 pub mod error;
 pub mod generated;
@@ -24,12 +24,13 @@ pub mod time;
 
 mod command;
 mod csv;
-mod decimal_comma;
 mod dialect;
 mod input;
 mod itch;
 mod ndjson;
+mod numbers;
 mod table;
+mod trend;
 
 use std::collections::VecDeque;
 use std::io::{BufRead as _, Read};
@@ -47,6 +48,7 @@ pub(crate) use table::Table;
 
 use input::Lines;
 use mapping::Recognised;
+use trend::Trend;
 
 /// A source of rows.
 pub trait Feed {
@@ -129,8 +131,11 @@ pub struct Reader {
     source: Box<dyn Source>,
     mapping: Mapping,
     is_done: bool,
-    /// Rows that [`Reader::detect_time_form`] has read.
+    /// Rows that [`Reader::detect_time_form`] or [`Reader::put_oldest_first`] has read.
     ahead: VecDeque<Result<Row, FeedError>>,
+    /// `None` once the user has been told that the times fall.
+    trend: Option<Trend>,
+    warnings: Vec<String>,
 }
 
 impl Reader {
@@ -194,8 +199,8 @@ impl Reader {
         if format != Format::Csv && !dialect.columns.is_empty() {
             return Err(FeedError::Mapping { file: name.to_owned(), problem: MappingProblem::ColumnsWithoutCsv });
         }
-        if format != Format::Csv && dialect.has_decimal_comma {
-            return Err(FeedError::Mapping { file: name.to_owned(), problem: MappingProblem::DecimalCommaWithoutCsv });
+        if format != Format::Csv && (dialect.has_decimal_comma || dialect.has_thousands_comma) {
+            return Err(FeedError::Mapping { file: name.to_owned(), problem: MappingProblem::CommasWithoutCsv });
         }
         let lines = |input| Lines::new(name, input, dialect.skip_lines.unwrap_or(0));
         let mut source: Box<dyn Source> = match format {
@@ -204,13 +209,18 @@ impl Reader {
             Format::Itch => Box::new(itch::ItchSource::new(name, input)),
         };
         let mapping = Mapping::new(name, source.as_mut(), (options, commands), dialect)?;
-        Ok(Self { name: name.to_owned(), format, source, mapping, is_done: false, ahead: VecDeque::new() })
+        let (ahead, trend, warnings) = (VecDeque::new(), Some(Trend::default()), Vec::new());
+        Ok(Self { name: name.to_owned(), format, source, mapping, is_done: false, ahead, trend, warnings })
     }
 
     /// Returns the guesses made since the last call that the user should know of, such as skipped title lines.
     pub fn take_warnings(&mut self) -> Vec<String> {
         let mut warnings = self.source.take_warnings();
         warnings.extend(self.mapping.take_warnings().iter().map(|warning| format!("{}:{warning}", self.name)));
+        if self.trend.take_if(|trend| trend.step_count() > 1 && trend.is_falling()).is_some() {
+            self.warn("the times fall, so a key ends with its oldest value; put the oldest row first");
+        }
+        warnings.append(&mut self.warnings);
         warnings
     }
 
@@ -236,6 +246,37 @@ impl Reader {
         self.ahead = ahead;
     }
 
+    /// Reverses the rows if the newest comes first, so that they are paced and each key ends with its newest value.
+    /// It reads ahead, so it suits no live input.
+    pub(crate) fn put_oldest_first(&mut self) -> Result<(), FeedError> {
+        let (mut ahead, mut bytes) = (std::mem::take(&mut self.ahead), 0);
+        let is_falling = |trend: Option<Trend>| trend.is_some_and(Trend::is_falling);
+        let is_open = |trend: Option<Trend>| trend.is_some_and(|trend| trend.step_count() < TREND_STEPS);
+        while self.mapping.has_time()
+            && (is_falling(self.trend) || (is_open(self.trend) && bytes < TREND_BYTES_MAX))
+            && let Some(row) = self.next()
+        {
+            bytes += row.as_ref().map_or(size_of_val(&row), Row::memory_bytes);
+            if bytes > REVERSED_BYTES_MAX {
+                return Err(FeedError::Mapping { file: self.name.clone(), problem: MappingProblem::NewestFirst });
+            }
+            ahead.push_back(row);
+        }
+        if self.trend.take_if(|trend| trend.is_falling()).is_some() {
+            // An error that ends the file stays last.
+            let end = ahead.pop_back_if(|row| row.as_ref().is_err_and(|error| !matches!(error, FeedError::Row { .. })));
+            ahead.make_contiguous().reverse();
+            ahead.extend(end);
+            self.warn("the times fall, so the rows are sent from the last to the first");
+        }
+        self.ahead = ahead;
+        Ok(())
+    }
+
+    fn warn(&mut self, text: &str) {
+        self.warnings.push(format!("{}: {text}", self.name));
+    }
+
     fn read_inner(&mut self, row: &mut Row) -> Result<bool, FeedError> {
         if !self.source.advance()? {
             return Ok(false);
@@ -243,6 +284,9 @@ impl Reader {
         row.number = self.source.number();
         let written = self.mapping.fill(self.source.as_ref(), row);
         written.map_err(|problem| self.source.error(&self.name, problem))?;
+        if let Some((trend, time_ns)) = self.trend.as_mut().zip(row.time_ns) {
+            trend.record(time_ns);
+        }
         Ok(true)
     }
 }
@@ -295,6 +339,12 @@ impl Row {
     /// Returns the commands that follow the writes.
     pub(crate) fn commands(&self) -> &[Words] {
         &self.commands
+    }
+
+    fn memory_bytes(&self) -> usize {
+        let writes = self.writes.iter().flat_map(|write| [&write.key, &write.value]);
+        let texts = writes.chain(self.commands.iter().flat_map(|words| &words.0));
+        size_of::<Self>() + texts.map(|text| size_of_val(text) + text.capacity()).sum::<usize>()
     }
 
     fn clear(&mut self) {
@@ -429,6 +479,11 @@ pub const WRITES_MAX: usize = 16;
 
 /// Enough to pass a row of units below the header.
 const ROWS_AHEAD_MAX: usize = 4;
+/// The first steps between times that decide whether the newest row comes first, and the most memory that their rows may take.
+const TREND_STEPS: u64 = 32;
+const TREND_BYTES_MAX: usize = 4 << 20;
+/// The most memory that the rows of a file may take while they are reversed.
+const REVERSED_BYTES_MAX: usize = 1 << 30;
 
 /// Tells the format from the ending of the name, else from the first bytes.
 fn recognise_format(name: &str, head: &[u8]) -> Format {

@@ -91,8 +91,8 @@ impl Arguments {
                 || self.times != TimeOptions::default())
         {
             return Err(
-                "--time, --date-order, --decimal-comma, --format, --delimiter, --encoding, --columns and --skip-lines apply \
-                 only to standard input",
+                "--time, --date-order, --decimal-comma, --thousands-comma, --format, --delimiter, --encoding, --columns and \
+                 --skip-lines apply only to standard input",
             );
         }
         Ok(origin)

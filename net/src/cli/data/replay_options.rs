@@ -65,11 +65,14 @@ pub(crate) struct TextOptions {
     /// Read CSV fields like 13,6 and 1.234,5 as numbers, and write them as 13.6 and 1234.5
     #[arg(long)]
     decimal_comma: bool,
+    /// Read CSV fields like "1,234.5" as numbers, and write them as 1234.5
+    #[arg(long, conflicts_with = "decimal_comma")]
+    thousands_comma: bool,
 }
 
 impl TextOptions {
     pub(crate) fn dialect(&self) -> Dialect {
-        let Self { delimiter, encoding, skip_lines, columns, decimal_comma } = *self;
+        let Self { delimiter, encoding, skip_lines, columns, decimal_comma, thousands_comma } = *self;
         Dialect {
             delimiter,
             encoding: encoding.unwrap_or_default(),
@@ -77,6 +80,7 @@ impl TextOptions {
             date_order: None,
             columns: columns.unwrap_or_default(),
             has_decimal_comma: decimal_comma,
+            has_thousands_comma: thousands_comma,
         }
     }
 }
@@ -204,6 +208,9 @@ impl ReplayOptions {
         let dialect = Dialect { date_order: self.times.date_order, ..self.text.dialect() };
         let mut reader = Reader::open_commands(path, (&options, commands), &dialect).map_err(usage)?;
         reader.detect_time_form();
+        if path.is_file() {
+            reader.put_oldest_first().map_err(usage)?;
+        }
         warn(reader.take_warnings());
         let speed = self.speed.unwrap_or(if reader.mapping().has_time() { speed_default } else { Speed::Max });
         if speed != Speed::Max && !reader.mapping().has_time() {
@@ -248,6 +255,19 @@ mod tests {
         assert_eq!(reader.mapping().time_form(), ", read as a number of milliseconds (by the column's name)");
         let times: Vec<_> = reader.map(|row| row.ok()?.time_ns).collect();
         assert_eq!(times, [None, Some(1_000_000_000), Some(3_000_000_000)]);
+    }
+
+    #[test]
+    fn a_file_with_the_newest_row_first_is_replayed_from_its_end() {
+        let prices = |rows: &str| -> Vec<String> {
+            let flags = ["--time", "Date", "--key", "px:BTC", "--value", "Price"];
+            let reader = open(&format!("Date,Price\n{rows}"), &flags).expect("the flags fit the file").reader;
+            reader.map(|row| String::from_utf8_lossy(&row.expect("a row").writes()[0].value).into_owned()).collect()
+        };
+        assert_eq!(prices("2025-08-16,103\n2025-08-15,102\n2025-08-14,101\n"), ["101", "102", "103"]);
+        assert_eq!(prices("2025-08-14,1\n2025-08-16,2\n2025-08-15,3\n"), ["1", "2", "3"], "a late row");
+        let long: String = (1900..2000).rev().map(|year| format!("{year}-01-01,{year}\n")).collect();
+        assert!(prices(&long).into_iter().eq((1900..2000).map(|year| year.to_string())));
     }
 
     #[test]

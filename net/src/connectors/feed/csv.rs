@@ -6,7 +6,7 @@ use super::error::{FeedError, MappingProblem};
 use super::input::Lines;
 use super::mapping::{Recognised, WriteText, columns_used};
 use super::time::Notation;
-use super::{CommandTemplate, Dialect, Field, Options, Slot, Source, Table, decimal_comma};
+use super::{CommandTemplate, Dialect, Field, Options, Slot, Source, Table, numbers};
 
 /// A CSV file at one of its lines.
 pub(super) struct CsvSource {
@@ -14,6 +14,7 @@ pub(super) struct CsvSource {
     /// Whether fields may hold bytes that are not UTF-8.
     is_raw: bool,
     has_decimal_comma: bool,
+    has_thousands_comma: bool,
 }
 
 impl CsvSource {
@@ -32,6 +33,7 @@ impl CsvSource {
             table: Table::new(lines, &wanted, dialect)?,
             is_raw: dialect.encoding.is_raw(),
             has_decimal_comma: dialect.has_decimal_comma,
+            has_thousands_comma: dialect.has_thousands_comma,
         })
     }
 
@@ -108,10 +110,16 @@ impl Source for CsvSource {
             Slot::Json => return Field::NotUtf8,
             Slot::Column(index) if self.has_decimal_comma => {
                 let field = self.table.field(index);
-                out.extend_from_slice(decimal_comma::to_point(field).as_ref().map_or(field, String::as_bytes));
-                if decimal_comma::is_ambiguous(field) {
+                out.extend_from_slice(numbers::to_point(field).as_ref().map_or(field, String::as_bytes));
+                if numbers::is_ambiguous(field) {
                     return Field::Ambiguous;
                 }
+            }
+            Slot::Column(index) if self.has_thousands_comma => {
+                let field = self.table.field(index);
+                out.extend_from_slice(
+                    numbers::without_thousands_commas(field).as_ref().map_or(field, String::as_bytes),
+                );
             }
             Slot::Column(index) => out.extend_from_slice(self.table.field(index)),
         }

@@ -16,6 +16,8 @@ pub struct Dialect {
     pub columns: &'static [&'static str],
     /// Whether a CSV field like `13,6` or `1.234,5` is a number, which templates then give with a decimal point.
     pub has_decimal_comma: bool,
+    /// Whether a CSV field like `1,234.5` is a number, which templates then give without commas.
+    pub has_thousands_comma: bool,
 }
 
 /// The order of day and month in a date that ends with the year.

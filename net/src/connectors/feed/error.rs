@@ -279,9 +279,12 @@ pub enum MappingProblem {
     /// Column names were given for a format that has its own.
     #[error("--columns applies only to CSV; remove it, or set --format csv")]
     ColumnsWithoutCsv,
-    /// Decimal commas were declared for a format that has its own numbers.
-    #[error("--decimal-comma applies only to CSV; remove it, or set --format csv")]
-    DecimalCommaWithoutCsv,
+    /// Commas in numbers were declared for a format that has its own numbers.
+    #[error("--decimal-comma and --thousands-comma apply only to CSV; remove the option, or set --format csv")]
+    CommasWithoutCsv,
+    /// The newest row comes first, and the rows take too much memory to be reversed.
+    #[error("its times fall, and it is too large to reverse; sort it with the oldest row first, or leave out --time")]
+    NewestFirst,
     /// A template has the time of the row, and the rows have none.
     #[error("{{@time_ms}} and {{@time_ns}} need a time column; name one with --time (files and standard input only)")]
     NoTime,

@@ -2,6 +2,7 @@
 //!
 //! Templates are parsed and their columns resolved when the file is opened, so filling a row only copies bytes.
 
+use std::cell::Cell;
 use std::fmt;
 
 use quorate_resp::table::split_trailing_ack;
@@ -211,8 +212,20 @@ enum Use {
 #[derive(Clone, Debug)]
 enum CompiledPart {
     Literal(Vec<u8>),
-    Column { slot: Slot, name: String, is_optional: bool },
-    Time { unit_ns: i64 },
+    Column {
+        slot: Slot,
+        name: String,
+        is_optional: bool,
+    },
+    Time {
+        unit_ns: i64,
+    },
+    /// A text without braces, where the columns are not known beforehand. It is literal until a record has a field of that name.
+    FieldOrLiteral {
+        slot: Slot,
+        text: String,
+        is_field: Cell<bool>,
+    },
 }
 
 impl Compiled {
@@ -222,7 +235,15 @@ impl Compiled {
             at,
             problem,
         })?;
-        Self::of(&template, is_for, source)
+        if !matches!(template.parts(), [Part::Literal(literal)] if literal == text) {
+            return Self::of(&template, is_for, source);
+        }
+        if has_column(&source.columns(), text) {
+            return Self::of(&Template::of_column(text), is_for, source);
+        }
+        let Some(slot) = source.resolve(text) else { return Self::of(&template, is_for, source) };
+        let part = CompiledPart::FieldOrLiteral { slot, text: text.to_owned(), is_field: Cell::new(false) };
+        Ok(Self { text: text.to_owned(), parts: vec![part], is_for })
     }
 
     fn of(template: &Template, is_for: Use, source: &mut dyn Source) -> Result<Self, MappingProblem> {
@@ -246,6 +267,13 @@ impl Compiled {
                 CompiledPart::Time { unit_ns } => {
                     out.extend_from_slice(time_ns.div_euclid(*unit_ns).to_string().as_bytes())
                 }
+                CompiledPart::FieldOrLiteral { slot, text, is_field } => match source.write_field(*slot, out) {
+                    Field::Missing if !is_field.get() => out.extend_from_slice(text.as_bytes()),
+                    field => {
+                        is_field.set(true);
+                        field.require(text, out)?;
+                    }
+                },
                 CompiledPart::Column { slot, name, is_optional } => {
                     let len_before = out.len();
                     match source.write_field(*slot, out) {

@@ -29,7 +29,15 @@ pub(crate) struct Table {
     decimal_mark: Option<char>,
     /// Whether the record starts with "Total".
     is_total: bool,
+    first_row: FirstRow,
     warnings: Vec<String>,
+}
+
+/// The first row is kept until the second shows whether it holds units.
+enum FirstRow {
+    Unread,
+    Kept { line: u64, fields: Vec<String> },
+    Checked,
 }
 
 impl Table {
@@ -52,6 +60,7 @@ impl Table {
             buffer: Vec::new(),
             decimal_mark: dialect.has_decimal_comma.then_some(','),
             is_total: false,
+            first_row: FirstRow::Unread,
             warnings: Vec::new(),
         };
         if dialect.columns.is_empty() {
@@ -73,10 +82,11 @@ impl Table {
             return Ok(false);
         }
         let (expected, found) = (self.columns.len(), self.record.len());
-        if !(self.named_len..=expected).contains(&found) {
+        self.record.trim_end(self.named_len);
+        if !(self.named_len..=expected).contains(&self.record.len()) {
             return Err(self.error(RowProblem::FieldCount { expected, found }));
         }
-        self.record.trim_end(self.named_len);
+        self.check_units();
         if self.named_len > 1 && self.fields().eq(self.columns().iter().map(String::as_bytes)) {
             return Err(self.error(RowProblem::RepeatedHeader));
         }
@@ -183,6 +193,12 @@ impl Table {
         }
         self.record.trim_end(1);
         self.named_len = self.record.len();
+        // A Campbell logger writes the units and the kinds of processing below the names. The unit of its time is `TS`.
+        if layout.is_toa5
+            || (same_name(&self.columns[0], "timestamp") && self.peek_fields()?.starts_with(&["TS".into()]))
+        {
+            self.lines.skip(2)?;
+        }
         let first_row = self.peek_fields()?;
         let is_confirmed = dialect.skip_lines.is_some() || self.first_of(wanted).is_some();
         let as_data = if is_confirmed { Ordering::Less } else { header::weigh_data(&self.columns, &first_row) };
@@ -196,7 +212,19 @@ impl Table {
         } else if as_data.is_eq() && wanted.is_empty() {
             self.warn("using this line as the header; if it is data, set --columns; --skip-lines confirms or moves it");
         }
-        if first_row.len() == self.columns.len() + 1 { self.detect_row_names() } else { Ok(()) }
+        let has_surplus = matches!(first_row.get(self.columns.len()..), Some([field]) if !field.is_empty());
+        if has_surplus { self.detect_row_names() } else { Ok(()) }
+    }
+
+    fn check_units(&mut self) {
+        match std::mem::replace(&mut self.first_row, FirstRow::Checked) {
+            FirstRow::Unread => self.first_row = FirstRow::Kept { line: self.line, fields: self.record.names() },
+            FirstRow::Kept { line, fields } if header::are_units(&fields, &self.record.names()) => {
+                let text = "this row looks like units and was read as data; remove it if it is one";
+                self.warnings.push(format!("{}:{line}: {text}", self.lines.name()));
+            }
+            FirstRow::Kept { .. } | FirstRow::Checked => {}
+        }
     }
 
     /// R's `write.table` starts each row with its quoted number, and has no name for that column. Any other surplus field may

@@ -1,7 +1,7 @@
 //! Key and value templates, such as `tick:{update_id}`.
 //!
 //! `{name}` is a column, `{name?}` an optional column, and `{{` and `}}` are literal braces. A bare name also refers to
-//! a column, so that `--key update_id` works. Any other text is literal.
+//! a column, so that `--key update_id` works. Any other text is literal, unless the input has a column of that name.
 
 use super::error::TemplateProblem;
 
@@ -36,10 +36,13 @@ impl Template {
             return Err((1, TemplateProblem::Empty));
         }
         if is_name(text) {
-            let column = Part::Column { name: text.to_owned(), is_optional: false };
-            return Ok(Self { text: format!("{{{text}}}"), parts: vec![column] });
+            return Ok(Self::of_column(text));
         }
         Self::parse_word(text)
+    }
+
+    pub(super) fn of_column(name: &str) -> Self {
+        Self { text: format!("{{{name}}}"), parts: vec![Part::Column { name: name.to_owned(), is_optional: false }] }
     }
 
     /// Parses a word of a command, in which a bare name is literal. An empty word has no parts.

@@ -1,12 +1,13 @@
 //! Recorded times: numbers in some unit, dates, or times of day.
 //!
 //! # Time and units
-//! The result is nanoseconds. A date counts from the Unix epoch; without a zone it is taken as UTC, which is wrong by a
-//! constant and leaves every gap right. A time of day counts from midnight, and a number from whatever the file counts from.
+//! The result is nanoseconds. A date counts from the Unix epoch; without an offset, of its own or in the
+//! name of its column, it is taken as UTC. A time of day counts from midnight, and a number from whatever the file counts from.
 
 mod column;
 mod notation;
 mod scale;
+mod zone;
 
 use jiff::civil::Date;
 use jiff::fmt::strtime::BrokenDownTime;
@@ -15,6 +16,7 @@ use super::DateOrder;
 pub(super) use column::{TimeColumn, column_name, joined_names};
 pub(super) use notation::Notation;
 use scale::Scale;
+use zone::Zone;
 
 /// The unit of a time column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -70,9 +70,38 @@ fn named_columns_load_every_row() {
 fn row_names_are_a_column_but_a_stray_delimiter_shifts_nothing() {
     let text = "\"k\",\"v\"\n\"140\",\"a\",1.5\n\"141\",\"b\",2\n";
     assert_eq!(read("f", text, &mapped("k", Some("{row_name}:{v}"), None)), ["- a=140:1.5", "- b=141:2"]);
-    for text in ["k,v\n1,2,5\n2,3,5\n", "\"k\",\"v\"\n\"1\",2,\n", "\"k\",\"v\"\n\"1\",2,5\n\"2\",3\n"] {
+    for text in ["k,v\n1,2,5\n2,3,5\n", "\"k\",\"v\"\n\"1\",2,5\n\"2\",3\n"] {
         let lines = read_with(text, &mapped("k", Some("v"), None), |_| ());
         assert!(lines[0].starts_with("f:2: expected 2 fields"), "{lines:?}");
         assert!(lines.concat().contains("--skip-lines 1 --columns"), "{lines:?}");
     }
+    assert_eq!(read("f", "\"k\",\"v\"\n\"1\",2,\n", &mapped("k", Some("v"), None)), ["- 1=2"]);
+}
+
+#[test]
+fn a_bare_name_is_a_column_whatever_its_characters() {
+    for name in ["Adj Close", "Price ($)", "bid/ask", "px:last"] {
+        let options = mapped("px:{d}", Some(name), None);
+        assert_eq!(read("f", format!("d,{name}\n1,7.5\n"), &options), ["- px:1=7.5"]);
+        assert_eq!(read("f", format!("{{\"d\":1,\"{name}\":7.5}}\n"), &options), ["- px:1=7.5"]);
+        assert_eq!(read("f", "d,other\n1,7.5\n", &options), [format!("- px:1={name}")]);
+    }
+    let rows = read("f", "{\"d\":1}\n{\"d\":2,\"a b\":3}\n{\"d\":4}\n", &mapped("d", Some("a b"), None));
+    assert!(rows[1] == "- 2=3" && rows[2].contains("`a b`"), "{rows:?}");
+}
+
+#[test]
+fn the_head_of_a_campbell_logger_is_not_data() {
+    let names = "\"TIMESTAMP\",\"AirT\"\n\"TS\",\"Deg C\"\n\"\",\"Avg\"\n\"1970-01-01 00:00:01\",21.5\n";
+    for text in [format!("\"TOA5\",\"site\",\"CR1000\",\"1234\"\n{names}"), names.to_owned()] {
+        assert_eq!(read_with(text, &mapped("t:", Some("AirT"), None), |_| ()), ["- t:=21.5"]);
+    }
+    let rows = read_with("t,v\ns,Deg C\n1,21.5\n", &mapped("t", Some("v"), None), |_| ());
+    assert!(rows[2].starts_with("f:2: this row looks like units"), "{rows:?}");
+}
+
+#[test]
+fn empty_fields_beyond_the_header_are_ignored() {
+    let rows = read_with("Home,FTHG\nLeeds,2,\nHull,1,,,\nBury,1,,x\n", &mapped("Home", Some("FTHG"), None), |_| ());
+    assert_eq!(rows, ["- Leeds=2", "- Hull=1", "f:4: expected 2 fields as in the header, found 4"]);
 }

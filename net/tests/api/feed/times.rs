@@ -132,3 +132,30 @@ fn decimal_commas_become_points_on_request() {
     }
     assert!(value("1.234", true).contains("f:2: column `v`: expected a decimal comma or no point"));
 }
+
+#[test]
+fn thousands_commas_are_removed_on_request() {
+    for (field, number) in
+        [("117,695.2", "117695.2"), ("-1,234", "-1234"), ("1,17,695", "117695"), ("1,2", "1,2"), ("0,125", "0,125")]
+    {
+        let text = format!("k,v\na,\"{field}\"\n");
+        let rows = read_with(text, &mapped("k", Some("v"), None), |it| it.has_thousands_comma = true);
+        assert_eq!(rows, [format!("- a={number}")]);
+    }
+}
+
+#[test]
+fn an_offset_in_the_name_applies_to_times_without_their_own() {
+    for name in ["Date Time, GMT-04:00", "Time (UTC-4)", "t [gmt -0400]"] {
+        let times = ["2016-06-21 12:50:13", "2016-06-21 16:50:13Z", "2016-06-21 18:50:13+02:00", "2016-06-22"];
+        expect(name, times, [1_466_527_813_000, 1_466_527_813_000, 1_466_527_813_000, 1_466_568_000_000]);
+        expect(name, ["20160621125013"], [1_466_527_813_000]);
+        expect(name, ["1466527813"], [1_466_527_813_000]);
+    }
+    assert!(read("Time (EST)", &["2016-06-21 12:50:13"]).1.contains("the zone in the name is ambiguous"));
+}
+
+#[test]
+fn falling_times_of_a_stream_are_reported() {
+    assert!(read("Date", &["2025-08-16", "2025-08-15", "2025-08-14"]).1.contains("the times fall"));
+}

@@ -20,7 +20,7 @@ use quorate_server::cpu::commands::CATALOG;
 use thiserror::Error;
 
 use crate::connectors::feed::error::shown;
-use crate::connectors::feed::{Write, decimal_comma};
+use crate::connectors::feed::{Write, numbers};
 
 /// A command name and its arguments.
 #[derive(Clone, Debug, Hash, PartialEq, Eq)]
@@ -106,8 +106,12 @@ impl Words {
 
     /// Returns the command with the reason why it was refused, here or by the cluster.
     pub(crate) fn explain(&self, why: &str) -> String {
-        let has_comma = why.ends_with("float") && self.0.iter().any(|word| decimal_comma::to_point(word).is_some());
-        format!("{self}: {why}{}", if has_comma { "; for CSV numbers like 13,6 add --decimal-comma" } else { "" })
+        let wants_number = why.ends_with("float") || why.contains("not an integer");
+        let has = |read: fn(&[u8]) -> Option<String>| wants_number && self.0.iter().any(|word| read(word).is_some());
+        let decimal = if has(numbers::to_point) { "; for CSV numbers like 13,6 add --decimal-comma" } else { "" };
+        let thousands =
+            if has(numbers::without_thousands_commas) { "; for those like 1,234.5 add --thousands-comma" } else { "" };
+        format!("{self}: {why}{decimal}{thousands}")
     }
 
     pub(super) fn spec(&self) -> Result<&'static CommandRow, PlanProblem> {

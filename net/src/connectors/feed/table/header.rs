@@ -18,6 +18,14 @@ pub(super) struct Layout {
     pub(super) has_title: bool,
     /// Whether the header of a single column could also be the title of a wider table.
     pub(super) is_ambiguous: bool,
+    /// Whether it is in the TOA5 format of Campbell's loggers.
+    pub(super) is_toa5: bool,
+}
+
+impl Layout {
+    fn plain(delimiter: u8) -> Self {
+        Self { delimiter, has_title: false, is_ambiguous: false, is_toa5: false }
+    }
 }
 
 /// Consumes the lines above the header.
@@ -31,6 +39,13 @@ pub(super) fn find(lines: &mut Lines, wanted: &[&str], dialect: &Dialect) -> Res
     let delimiters = if delimiter.is_some() { delimiter.as_slice() } else { DELIMITERS };
     if !dialect.columns.is_empty() {
         return without_header(lines, delimiters, dialect.columns.len());
+    }
+    if dialect.skip_lines.is_none()
+        && let Some(line) = lines.peek(0)?
+        && let Some(&delimiter) = delimiters.iter().find(|it| split(line, **it).first().is_some_and(|it| it == "TOA5"))
+    {
+        lines.skip(1)?;
+        return Ok(Layout { is_toa5: true, ..Layout::plain(delimiter) });
     }
     let (mut above, mut header) = (Vec::<Candidate>::new(), None);
     // A title may be the very word that names the only wanted column, so a wider match just below it wins.
@@ -69,7 +84,7 @@ pub(super) fn find(lines: &mut Lines, wanted: &[&str], dialect: &Dialect) -> Res
     }
     let (index, delimiter, has_title) = header.unwrap_or((0, delimiter.unwrap_or(b','), false));
     lines.skip(index as u64)?;
-    Ok(Layout { delimiter, has_title, is_ambiguous })
+    Ok(Layout { has_title, is_ambiguous, ..Layout::plain(delimiter) })
 }
 
 /// Consumes empty lines, and prefers the delimiter that gives the first row `width` fields.
@@ -81,7 +96,7 @@ fn without_header(lines: &mut Lines, delimiters: &[u8], width: usize) -> Result<
     let splits = delimiters.iter().map(|delimiter| Candidate::new([text, b""], *delimiter, &[]));
     // A single name is no evidence: any delimiter that the line lacks gives one field.
     let best = splits.max_by_key(|line| (width > 1 && line.width == width, line.rank()));
-    Ok(Layout { delimiter: best.map_or(b',', |line| line.delimiter), has_title: false, is_ambiguous: false })
+    Ok(Layout::plain(best.map_or(b',', |line| line.delimiter)))
 }
 
 /// Returns the fields of a line, or none if it is not a whole record.
@@ -93,12 +108,21 @@ pub(super) fn split(line: &[u8], delimiter: u8) -> Vec<String> {
 /// Compares the fields of a supposed header that look like data with its words above numbers and times in the row `below`.
 /// `Greater` means that it is data, and `Equal` that nothing tells.
 pub(super) fn weigh_data(header: &[String], below: &[String]) -> Ordering {
-    let is_missing = |text: &str| ["", "-", "?", "na", "n/a", "nan", "null"].contains(&text.to_lowercase().as_str());
     let votes = header.iter().enumerate().map(|(index, name)| {
         let value = below.get(index).map_or("", String::as_str);
         if is_value(name) || is_message(name, value) { 1 } else { -i64::from(is_value(value) && !is_missing(name)) }
     });
     votes.sum::<i64>().cmp(&0)
+}
+
+/// Whether `row` has no number or time, and words above two or more of those in the row `below`.
+pub(super) fn are_units(row: &[String], below: &[String]) -> bool {
+    let is_unit = |(text, value): &(&String, &String)| !is_missing(text) && is_value(value);
+    !row.iter().any(|text| is_value(text)) && row.iter().zip(below).filter(is_unit).count() > 1
+}
+
+fn is_missing(text: &str) -> bool {
+    ["", "-", "?", "na", "n/a", "nan", "null"].contains(&text.to_lowercase().as_str())
 }
 
 fn is_value(text: &str) -> bool {

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use quorate_engine::flat::FlatSet;
 
-use super::{NANOS, Notation, Scale, TimeUnit, clock_nanos, compact_date, date, elapsed_nanos};
+use super::{NANOS, Notation, Scale, TimeUnit, Zone, clock_nanos, compact_date, date, elapsed_nanos};
 use crate::connectors::feed::DateOrder;
 use crate::connectors::feed::error::{RowProblem, shown};
 
@@ -18,6 +18,7 @@ pub(in crate::connectors::feed) struct TimeColumn {
     /// The unit in the column's name.
     named: Option<Scale>,
     date_order: Option<DateOrder>,
+    zone: Zone,
     /// How the first time was read. Times of day turn out to be elapsed times at the first above 24 hours.
     first: Option<Form>,
     previous_ns: i128,
@@ -44,6 +45,7 @@ impl TimeColumn {
         let (name, given) = split_unit(text);
         let (name, named) = (name.to_owned(), Scale::of_column(name));
         Self {
+            zone: Zone::of_column(&name),
             name,
             given,
             named,
@@ -97,7 +99,7 @@ impl TimeColumn {
         if let Some(scale) = self.given {
             return fit(Form::Given(scale), scale.read(text));
         }
-        let compact = || fit(Form::CompactDate, compact_date(text));
+        let compact = || fit(Form::CompactDate, self.zone.read(text, compact_date));
         let by_size = Scale::by_size(text);
         let Some(guess_ns) = by_size.read(text) else {
             let elapsed = elapsed_nanos(text).filter(|nanos| *nanos >= DAY_NS || self.first == Some(Form::Elapsed));
@@ -106,9 +108,12 @@ impl TimeColumn {
                 let midnight_ns = self.previous_ns + (-self.previous_ns).rem_euclid(DAY_NS);
                 return fit(Form::TimeOfDay, Some(midnight_ns.max(DAY_NS)));
             }
-            return fit(Form::Date, date(text, self.date_order).or_else(|| compact_date(text)))
-                .or_else(|| fit(Form::Elapsed, elapsed))
-                .or_else(|| fit(Form::TimeOfDay, self.time_of_day(text)));
+            return fit(
+                Form::Date,
+                self.zone.read(text, |text| date(text, self.date_order).or_else(|| compact_date(text))),
+            )
+            .or_else(|| fit(Form::Elapsed, elapsed))
+            .or_else(|| fit(Form::TimeOfDay, self.time_of_day(text)));
         };
         let named = || self.named.and_then(|scale| fit(Form::Named(scale), scale.read(text)));
         let guessed = || fit(Form::Guessed(by_size), Some(guess_ns));
@@ -123,7 +128,7 @@ impl TimeColumn {
 
     /// Returns nanoseconds since the midnight before the first row.
     fn time_of_day(&self, text: &str) -> Option<i128> {
-        let time_ns = clock_nanos(&text.to_ascii_uppercase())?.rem_euclid(DAY_NS);
+        let time_ns = self.zone.read(&text.to_ascii_uppercase(), clock_nanos)?.rem_euclid(DAY_NS);
         let same_day = self.previous_ns - self.previous_ns.rem_euclid(DAY_NS) + time_ns;
         Some(match same_day - self.previous_ns {
             step if step < -DAY_NS / 2 => same_day + DAY_NS,
@@ -146,6 +151,10 @@ impl TimeColumn {
             (None, Form::Guessed(_)) if !UNIX_SECONDS.contains(&seconds) => {
                 Some("which may be wrong; give the unit with --time COLUMN:UNIT (ns, us, ms, s, min, h or days)")
             }
+            (None, Form::Date | Form::CompactDate) if self.zone == Zone::Ambiguous => Some(
+                "in UTC unless it has an offset, because the zone in the name is ambiguous; \
+                 put an offset into the name instead, like `Time GMT-05:00`",
+            ),
             _ => None,
         }
     }

@@ -1,4 +1,4 @@
-//! Numbers with a decimal comma, such as `13,6` and `1.234,5`.
+//! Numbers with a comma in them, such as `13,6`, `1.234,5` and `1,234.5`.
 
 /// Returns `text` with a decimal point and without thousands separators, if it is a number with a decimal comma.
 pub(super) fn to_point(text: &[u8]) -> Option<String> {
@@ -8,6 +8,18 @@ pub(super) fn to_point(text: &[u8]) -> Option<String> {
     let is_whole = whole.is_empty() || are_digits(whole) || is_grouped(whole);
     (is_whole && are_digits(fraction) && are_digits(unsigned(exponent)))
         .then(|| text.replace(SEPARATORS, "").replace(',', "."))
+}
+
+/// Returns `text` without its commas, if it is a number in which they separate thousands: `1,234.5`, or India's `1,17,695`.
+pub(super) fn without_thousands_commas(text: &[u8]) -> Option<String> {
+    let text = str::from_utf8(text).ok()?;
+    let (whole, fraction) = unsigned(text).split_once('.').unwrap_or((unsigned(text), "0"));
+    let (front, last) = whole.rsplit_once(',')?;
+    let is_group = |(index, group): (usize, &str)| {
+        are_digits(group) && group.len() <= 3 && if index == 0 { !group.starts_with('0') } else { group.len() >= 2 }
+    };
+    (front.split(',').enumerate().all(is_group) && last.len() == 3 && are_digits(last) && are_digits(fraction))
+        .then(|| text.replace(',', ""))
 }
 
 /// Whether `text` is like `1.234`, whose point may separate thousands or be a decimal mark.
