@@ -10,7 +10,7 @@ use tokio_postgres::config::{ChannelBinding, Host, LoadBalanceHosts, SslMode, Ss
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// Parses what follows `postgresql://`. Without `sslmode`, the connection is not encrypted.
+/// Parses what follows `postgresql://`. Without `sslmode`, the connection is encrypted if the server allows it, as in libpq.
 pub(super) fn parse(url: &str) -> Result<Config, String> {
     // The driver ends the credentials at the first `@`, and would take the rest of a password for a host.
     let (credentials, rest) = url.split_at(url.find('@').map_or(0, |at| at + 1));
@@ -18,7 +18,7 @@ pub(super) fn parse(url: &str) -> Result<Config, String> {
     if location.contains('@') || credentials.contains("password=") {
         return Err(String::from("it has an unescaped '@'; write it as %40"));
     }
-    let mut options = vec!["sslmode=disable"];
+    let mut options = vec!["sslmode=prefer"];
     for option in query.split('&').filter(|option| !option.is_empty()) {
         let decoded = percent_decode_str(option).decode_utf8_lossy();
         match decoded.split_once('=').ok_or("an option has no value; write NAME=VALUE")? {
@@ -70,7 +70,7 @@ pub(super) fn write(config: &Config, f: &mut fmt::Formatter<'_>) -> fmt::Result 
 /// Returns the options that differ from their defaults.
 fn options(config: &Config) -> impl Iterator<Item = (&'static str, String)> {
     let words = [
-        ("sslmode", "prefer", config.get_ssl_mode() == SslMode::Prefer),
+        ("sslmode", "disable", config.get_ssl_mode() == SslMode::Disable),
         ("sslmode", "require", config.get_ssl_mode() == SslMode::Require),
         ("sslnegotiation", "direct", config.get_ssl_negotiation() == SslNegotiation::Direct),
         ("channel_binding", "disable", config.get_channel_binding() == ChannelBinding::Disable),
@@ -107,6 +107,7 @@ mod tests {
     fn the_printed_url_is_equivalent() {
         for url in [
             "db/x",
+            "db/x?sslmode=disable",
             "a%40b@[::1]:5433,db/x%2Fy?sslmode=verify-full&channel_binding=require&sslnegotiation=direct",
             "%2Fvar%2Frun%2Fpostgresql/x?sslmode=prefer&options=-c%20search_path%3Dx&application_name=y",
             "/x?host=/tmp&port=5433&user=a&target_session_attrs=read-write&load_balance_hosts=random",

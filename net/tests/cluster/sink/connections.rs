@@ -84,12 +84,13 @@ fn sslmode_decides_on_encryption_and_verification() {
             ORDER BY backend_start DESC LIMIT 1";
         assert_eq!(database.ask(latest), [[expected]]);
     };
-    assert_encrypted(&database, Cluster::start(&shape("?sslmode=prefer")), "f");
+    assert_encrypted(&database, Cluster::start(&shape("")), "f");
     database.crash();
     let Some(certificate) = database.encrypt() else { return };
     database.run();
     assert_encrypted(&database, Cluster::start(&shape("?sslmode=prefer")), "t");
-    assert_encrypted(&database, Cluster::start(&shape("")), "f");
+    assert_encrypted(&database, Cluster::start(&shape("")), "t");
+    assert_encrypted(&database, Cluster::start(&shape("?sslmode=disable")), "f");
     for query in ["?sslmode=require", "?sslmode=verify-full"] {
         wait_for_state(&Cluster::start(&shape(query)), "certificate");
     }

@@ -7,7 +7,8 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use tokio_postgres::config::SslMode;
+use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
@@ -16,17 +17,27 @@ use super::Error;
 pub(super) async fn connect(address: &Config) -> Result<Client, Error> {
     match address.get_ssl_mode() {
         SslMode::Disable => connect_unencrypted(address).await,
+        // PostgreSQL offers no TLS on a Unix socket.
+        SslMode::Prefer if matches!(address.get_hosts(), [Host::Unix(_)]) => connect_unencrypted(address).await,
         // As in libpq: encrypt if the server allows it, whatever its certificate.
         SslMode::Prefer => match connect_with(address, unverified()).await {
-            Ok(client) => Ok(client),
-            Err(why) => {
+            Err(why) if is_about_tls(&why) => {
                 let Ok(client) = connect_unencrypted(address).await else { return Err(why) };
                 tracing::warn!(%why, "TLS to the database failed; connected unencrypted, as sslmode=prefer allows");
                 Ok(client)
             }
+            result => result,
         },
         _ => connect_with(address, verified()?).await,
     }
+}
+
+/// Whether the handshake has failed, or `pg_hba.conf` forbids TLS. After any other error, such as that of a server which is
+/// starting, a second attempt might succeed by chance, and the connection would stay unencrypted.
+fn is_about_tls(error: &Error) -> bool {
+    let Error::Client(error) = error else { return false };
+    // The driver names the kind of an error only in its text.
+    error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION) || error.to_string().contains("TLS handshake")
 }
 
 /// The connector goes unused. `NoTls` would compile the whole client a second time.
