@@ -40,7 +40,9 @@ const KIND: &str = concat!(
 );
 const RESPELLED: &str = "'the key does not spell its id as PostgreSQL prints it, such as 7 for 007'";
 /// The rows that [`update`] has not found.
-const MISSING: &str = r#"FROM "new rows" AS made WHERE "the key" NOT IN (SELECT "the key" FROM "old rows")"#;
+const MISSING: &str = r#"FROM "new rows" WHERE "the key" NOT IN (SELECT "the key" FROM "old rows")"#;
+/// What a row of [`converted`] was made from.
+const INPUT: &str = r#""the key" AS key, "the value" AS value, "the bytes" AS bytes, "the fields" AS fields"#;
 const UPDATE_SKIPPED: &str = "'row security or a trigger has skipped the update; allow it, or change the row by SQL'";
 /// Stands for the time to plan, which estimates leave out. It is in their unit, and for each line of a plan.
 const PLANNING_COST: f64 = 10.0;
@@ -185,7 +187,10 @@ impl CachedTable {
         let (table, names) = (tables::table(map), listed(inserted(map, columns)));
         let cell = |name: &String| or_default(cell(columns, name), columns.iter().find(|column| column.name == *name));
         let cells = inserted(map, columns).map(cell).collect::<Vec<_>>().join(", ");
-        let insert = format!("{with} INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE SELECT {cells} {MISSING}");
+        let made = converted(map, columns, |_| true, &format!(r#"(SELECT {INPUT} {MISSING} OFFSET 0) AS came"#));
+        let insert = format!(
+            "{with} INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE SELECT {cells} FROM ({made}) AS made"
+        );
         client.execute_typed(&insert, &values).await.map(drop)
     }
 
@@ -287,7 +292,21 @@ fn or_default(cell: String, column: Option<&Column>) -> String {
     }
 }
 
-/// Returns a column of the row `made` from [`update`].
+/// Returns the query that converts the keys `came` of `source` to rows of the table. It leaves the columns NULL whose positions
+/// are not needed: after a migration, a copy may hold a value that its column no longer takes.
+fn converted(map: &TableMap, columns: &[Column], is_needed: impl Fn(usize) -> bool, source: &str) -> String {
+    let needed = sources(columns).enumerate().filter(|(at, _)| is_needed(*at)).map(|(_, source)| source);
+    let row = format!("jsonb_populate_record({}, {})", empty_row(map), object(map, "came", needed));
+    // These bypass the record, in which a JSON `null` would become NULL, and a `json` column would be reformatted.
+    let jsons = sources_as(columns, "json").enumerate().filter(|(at, _)| columns[*at].is_json && is_needed(*at));
+    let jsons = jsons.map(|(at, (_, source))| format!(r#", {source} AS "json {at}""#)).collect::<Vec<_>>().concat();
+    format!(
+        r#"SELECT came.key AS "the key", came.value AS "the value", came.bytes AS "the bytes", came.fields AS "the fields",
+            made.*{jsons} FROM {source}, {row} AS made"#
+    )
+}
+
+/// Returns a column of the row `made` from [`converted`].
 fn cell(columns: &[Column], name: &str) -> String {
     match columns.iter().position(|column| column.is_json && column.name == name) {
         Some(at) => format!(r#"made."json {at}""#),
@@ -302,16 +321,14 @@ fn cell(columns: &[Column], name: &str) -> String {
 /// the keys `came`.
 fn update(map: &TableMap, columns: &[Column], written: &[usize], is_same_row: &str, filter: &str) -> String {
     let table = tables::table(map);
-    let row = format!("jsonb_populate_record({}, {})", empty_row(map), object(map, "came", sources(columns)));
+    let input = "unnest($1, $2, $3, $4::jsonb[]) AS came(key, value, bytes, fields)";
+    let rows = converted(map, columns, |at| written.contains(&at), input);
     let is_storable = match columns {
         [Column { is_binary: false, .. }] => "came.bytes IS NULL",
         _ => "true",
     };
     // Equal ids can print differently, as in a `citext` column.
     let checked = format!(r#"made."the key", quorate.require(made."the key" = {}, {RESPELLED})"#, printed(map, "held"));
-    // These bypass the record, in which a JSON `null` would become NULL, and a `json` column would be reformatted.
-    let jsons = sources_as(columns, "json").enumerate().filter(|(at, _)| columns[*at].is_json);
-    let jsons = jsons.map(|(at, (_, source))| format!(r#", {source} AS "json {at}""#)).collect::<Vec<_>>().concat();
     let cell = |name: &String| cell(columns, name);
     let column = |name: &String| columns.iter().find(|column| column.name == *name);
     let updated = |name: &String| or_default(cell(name), column(name).filter(|column| column.is_required));
@@ -337,8 +354,7 @@ fn update(map: &TableMap, columns: &[Column], written: &[usize], is_same_row: &s
     };
     format!(
         r#"WITH "new rows" AS (
-            SELECT came.key AS "the key", made.*{jsons}
-            FROM unnest($1, $2, $3, $4::jsonb[]) AS came(key, value, bytes, fields), {row} AS made
+            {rows}
             WHERE {filter} AND quorate.require(came.key = {}, {RESPELLED}) AND quorate.require({is_storable},
                 'the value is not UTF-8 or contains NUL; map it to a bytea column')
         ), {existing}"#,
