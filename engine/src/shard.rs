@@ -23,6 +23,7 @@ mod held;
 mod host;
 mod jobs;
 mod levels;
+mod loading;
 mod logged_reads;
 mod ordering;
 mod orphans;
@@ -56,12 +57,14 @@ use crate::group::output::Output;
 use crate::machine::command::Command;
 use crate::machine::extension::routing::Kind;
 use crate::protocol::topology::Topology;
+use crate::util::flat::FlatMap;
 use blocking::long_polls::LongPolls;
 use following::Following;
 use jobs::Row;
+use loading::LoadingGroups;
 use pending::{Pending, Requester};
 use router::{Effect, Failure, RoutingTable, Task};
-use sink::{Refused, Settled, Sink};
+use sink::{Acceptance, Claim, Refused, Settled, Sharing, Sink};
 use versions::Versions;
 use wal::{Batch, Disk, End, Heir, Limits, Log, Mode, Recorder, Recovery, Writer};
 
@@ -88,6 +91,7 @@ pub struct Shard<O> {
     pending: Pending<O>,
     rules: KeyRules,
     long_polls: LongPolls<Requester<O>>,
+    loading: LoadingGroups<Requester<O>>,
     following: Following,
     chores: Chores,
     eviction: Option<Box<eviction::Eviction>>,
@@ -126,6 +130,7 @@ impl<O: Copy> Shard<O> {
         Self {
             pending: Pending::new(&engine, slots, &rules),
             chores: Chores::new(&engine),
+            loading: LoadingGroups::new(engine.settings().request_timeout),
             eviction: None,
             engine,
             versions,
@@ -499,6 +504,7 @@ impl<O: Copy> Shard<O> {
     /// Releases the replies, cutovers and handovers that have waited for `sink`, and logs the database's decisions.
     pub fn follow_sink(&mut self, host: &mut impl Host<O>, sink: &mut Sink) {
         sink.unpin_stored(host.now(), &mut self.engine);
+        self.pending.held.set_outrun(sink.outrun(host.now(), &self.engine));
         for held in self.pending.held.release(&self.engine, &self.rules, sink, self.engine.settings().waiters_max) {
             self.pending.finish(host, held.request, &held.response());
         }
@@ -515,6 +521,32 @@ impl<O: Copy> Shard<O> {
             let task = Task { level: Level::Coherent, ..Task::new(group, slot, &command) };
             self.write_internal(host, Requester::Settlement(group, id.index), &task);
         }
+    }
+
+    /// Lets only the groups serve that lack no stored row. The host calls it whenever a configuration, a claim or `acceptance`
+    /// has changed, before it submits another request.
+    pub fn follow_claims(
+        &mut self,
+        host: &mut impl Host<O>,
+        (sink, sharing): (&Sink, Sharing),
+        acceptance: &Acceptance,
+    ) {
+        let (table, version) = (self.table(), self.engine.feature_version());
+        let claims = table.ranges().filter_map(|(group, slots)| {
+            let claim = sink.claim(group);
+            (!acceptance.admits((slots, table.loss_gen(group)), (claim, sharing), version)).then_some((group, claim))
+        });
+        let claims: FlatMap<GroupId, Claim> = claims.collect();
+        self.pending.router.set_loading(claims.keys().copied().collect());
+        for (requester, stored) in self.loading.replace(&claims) {
+            self.execute(host, requester, &stored.task());
+        }
+    }
+
+    /// Whether a group waits for the database to accept it.
+    #[must_use]
+    pub fn is_loading(&self, group: GroupId) -> bool {
+        self.loading.has(group)
     }
 
     /// Fails the held writes, through entry `at`, to a row that the database has refused.

@@ -205,6 +205,11 @@ impl Engine {
         self.log_position(group).map(|position| self.groups[position].journal())
     }
 
+    /// Whether the logs take more than half of their memory.
+    pub(crate) fn is_log_half_full(&self) -> bool {
+        self.shared.pool.free_segments() < self.shared.pool.size().segments / 2
+    }
+
     /// Returns the last entry whose effects the replica of a group never knew.
     pub(crate) fn effects_unknown_through(&self, group: GroupId) -> Option<LogIndex> {
         self.log_position(group).map(|position| self.groups[position].effects_unknown_through())

@@ -179,7 +179,7 @@ impl<O: Copy> Shard<O> {
     }
 
     #[inline]
-    fn execute(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
+    pub(super) fn execute(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
         match host.other_owner(task.group) {
             Some(cpu) => self.pass(host, requester, task, cpu),
             None if self.table().is_split(task.group) => self.admit(host, requester, task),
@@ -318,6 +318,10 @@ impl<O: Copy> Shard<O> {
                 Err(failed) => return self.pending.refuse(host, requester, failed),
             }
         }
+        let needs_database = self.loading.has(task.group) || self.pending.held.is_outrun(task.group);
+        if needs_database && self.try_await_database(host, requester, task) {
+            return;
+        }
         if let Err(failed) = self.check_eviction(&task.command) {
             return self.pending.refuse(host, requester, failed);
         }
@@ -374,6 +378,28 @@ impl<O: Copy> Shard<O> {
         self.pending.perform(self.engine.handle(host.now(), Input::Request(request)), host);
     }
 
+    /// Parks or refuses a request in a group that may lack stored rows, or is too far ahead of the database. Returns `false` if it may run.
+    #[cold]
+    fn try_await_database(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) -> bool {
+        let is_internal = matches!(requester, Requester::None | Requester::Release(_));
+        // An inquiry is about a write that may have taken effect at an earlier leader.
+        if is_internal || task.level == Level::Restored || task.serial.is_inquiry() {
+            return false;
+        }
+        // A holder must not lose its lease to a slow database.
+        let is_throttled = task.effect() == Effect::Write && !matches!(task.command.op, Op::Lease | Op::LeaseRenew);
+        if is_throttled && self.pending.held.is_outrun(task.group) {
+            self.pending.refuse(host, requester, Failed::overload("the queue of transitions for the database"));
+            return true;
+        }
+        let now = if self.is_stopping { Instant(u64::MAX) } else { host.now() };
+        let needs_rows = self.rules.needs_rows(&task.command) || self.engine.may_miss(&task.command);
+        self.loading.try_park(now, (requester, task), needs_rows).unwrap_or_else(|failed| {
+            self.pending.refuse(host, requester, failed);
+            true
+        })
+    }
+
     /// Writes to the local engine without routing, and without waiting for the database.
     pub(super) fn write_internal(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
         if let Some(token) = self.pending.begin(host, requester, Executor::Here, task) {
@@ -385,6 +411,9 @@ impl<O: Copy> Shard<O> {
     /// Answers a coherent read from this node's replica or cache, if it may.
     #[inline(never)]
     fn try_local_read(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) -> bool {
+        if self.loading.has(task.group) {
+            return false;
+        }
         if is_publishable(task) && matches!(requester, Requester::Host(origin) if host.is_other_cpu(origin)) {
             self.engine.offer(host.now(), task.group, task.command.key);
         }
@@ -410,6 +439,7 @@ impl<O: Copy> Shard<O> {
         if let Some(QuorumCommand::Get { key, options }) = QuorumCommand::of(&task.command)
             && let Some(active) = self.pending.router.table().active(task.group).filter(|_| task.hops == 0)
             && !self.engine.is_read_through(key)
+            && !self.loading.has(task.group)
             && let Some(need) = self.engine.poll_quorum(active, options)
         {
             let (number, nodes) = self.pending.polls.begin(requester, active, need, self.engine.replica_id().node);
@@ -509,7 +539,8 @@ impl<O: Copy> Shard<O> {
     #[inline(never)]
     pub(super) fn resume_requests(&mut self, host: &mut impl Host<O>) {
         let until = if self.is_stopping { Instant(u64::MAX) } else { host.now() };
-        for (requester, stored) in self.long_polls.take_due(until, &self.engine) {
+        let overdue = self.loading.take_due(until, |group| self.engine.leads(group));
+        for (requester, stored) in self.long_polls.take_due(until, &self.engine).into_iter().chain(overdue) {
             self.execute(host, requester, &stored.task());
         }
         self.submit_errands(host);

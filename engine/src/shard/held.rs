@@ -26,7 +26,7 @@ use crate::machine::command::{Change, Command, changes_of};
 use crate::machine::extension::evaluation::{has_reply, is_effects, is_script};
 use crate::machine::proposed;
 use crate::machine::read_through::is_read_through_error;
-use crate::util::flat::FlatMap;
+use crate::util::flat::{FlatMap, FlatSet};
 
 /// Well within the time after which the core cancels a cutover.
 const CUTOVER_WAIT_MAX: Duration = Duration::from_millis(50);
@@ -44,6 +44,8 @@ pub(super) struct HeldReplies<R> {
     /// Cutovers that the core is not asked for yet, and until when they wait for changes that no client waits for.
     activations: FlatMap<GroupId, (Ask, Instant)>,
     is_sink_crowded: bool,
+    /// See [`Sink::outrun`].
+    outrun: FlatSet<GroupId>,
 }
 
 /// The keys of a write, whose rows the database may refuse.
@@ -121,8 +123,17 @@ impl<R> Held<R> {
 
 impl<R> HeldReplies<R> {
     pub(super) fn new(timeout: Duration) -> Self {
-        let (expected, written, settled, activations) = Default::default();
-        Self { timeout, expected, written, settled, new_scripts: Vec::new(), activations, is_sink_crowded: false }
+        let (expected, written, settled, activations, outrun) = Default::default();
+        Self {
+            timeout,
+            expected,
+            written,
+            settled,
+            new_scripts: Vec::new(),
+            activations,
+            is_sink_crowded: false,
+            outrun,
+        }
     }
 
     /// Has the reply to a write wait, once it comes.
@@ -280,6 +291,16 @@ impl<R> HeldReplies<R> {
 
     pub(super) fn is_full(&self, len_max: usize) -> bool {
         self.len() >= len_max || self.is_sink_crowded
+    }
+
+    pub(super) fn set_outrun(&mut self, groups: FlatSet<GroupId>) {
+        self.outrun = groups;
+    }
+
+    /// Whether the writers of a group are too far ahead of the database.
+    #[inline]
+    pub(super) fn is_outrun(&self, group: GroupId) -> bool {
+        !self.outrun.is_empty() && self.outrun.contains(&group)
     }
 
     pub(super) fn has(&self, group: GroupId) -> bool {

@@ -55,7 +55,10 @@ impl Row {
             Self::Engine => shard.engine.wake_at(),
             Self::Versions => shard.versions.wake_at(),
             Self::Changes => shard.following.wake_at(),
-            Self::Deferred => earlier(shard.pending.held.next_deadline(), shard.long_polls.next_deadline()),
+            Self::Deferred => {
+                let parked = earlier(shard.long_polls.next_deadline(), shard.loading.next_deadline());
+                earlier(shard.pending.held.next_deadline(), parked)
+            }
             Self::Recording => shard.recorder.as_ref().and_then(|recorder| recorder.wake_at(&shard.versions)),
         }
     }
@@ -96,7 +99,11 @@ impl Row {
                     shard.run_as(Job::Changes, |shard| shard.report_changes(host, &replaced));
                 }
             }
-            Self::Deferred if shard.pending.has_due() || !shard.long_polls.is_empty() => shard.resume_requests(host),
+            Self::Deferred
+                if shard.pending.has_due() || !shard.long_polls.is_empty() || shard.loading.has_waiting() =>
+            {
+                shard.resume_requests(host);
+            }
             Self::Retries | Self::Blocking | Self::Machines | Self::Versions | Self::Deferred | Self::Recording => {}
         }
         false

@@ -17,6 +17,7 @@ use crate::machine::extension::eviction::is_eviction;
 use crate::machine::extension::transaction::watches;
 use crate::machine::leases::lease::LeaseVerb;
 use crate::machine::proposed;
+use crate::machine::read_through::visit_needs;
 
 /// The error for a request that needs a database.
 pub const NO_DATABASE: &str = "ERR no database is configured on this node; set sink.database";
@@ -139,6 +140,15 @@ impl KeyRules {
 
     pub(super) fn has_sink(&self) -> bool {
         !self.sink.is_empty()
+    }
+
+    /// Whether a command may read or write a key that the database gets.
+    pub(super) fn needs_rows(&self, command: &Command<'_>) -> bool {
+        self.sink.iter().any(|(_, keys)| {
+            let mut has_any = touches(keys, command);
+            visit_needs(Classified::of(command).inner(), &mut |key, _| has_any |= keys.has(key));
+            has_any
+        })
     }
 
     /// Whether a key is in group or sync mode.

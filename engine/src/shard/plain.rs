@@ -30,6 +30,7 @@ impl<O: Copy> Shard<O> {
         let is_plain = write.kind.is_resendable()
             && self.rules.keeps_levels()
             && self.rules.unwritable.is_empty()
+            && !self.pending.held.is_outrun(group)
             && self.pending.router.is_resending()
             && !self.table().is_split(group)
             && host.other_owner(group).is_none()

@@ -44,7 +44,7 @@ use crate::base::time::Instant;
 use crate::group::output::Token;
 use crate::group::replication::distances::Distances;
 use crate::machine::command::Op;
-use crate::util::flat::FlatMap;
+use crate::util::flat::{FlatMap, FlatSet};
 use parked::{Parked, ParkedTask, Resend};
 use read_index::ReadIndexes;
 use requests::Requests;
@@ -90,6 +90,8 @@ pub struct Router<O> {
     parked: Parked<O>,
     /// Requests that wait for the end of a cutover: see [`Router::admit`].
     held: Parked<O>,
+    /// Groups whose requests all go to the leader, because the database may have rows that they lack.
+    loading: FlatSet<GroupId>,
     /// Retired groups that requests may still be in flight or parked for.
     draining: Vec<GroupId>,
     /// Until when a partition, keyed by its first group, waits for its successors' configurations.
@@ -169,6 +171,7 @@ impl<O: Copy> Router<O> {
             requests: Requests::new(requests_max, slots.partition_count()),
             parked: Parked::new(),
             held: Parked::new(),
+            loading: FlatSet::new(),
             draining: Vec::new(),
             successors_due: FlatMap::new(),
             inquiries: BTreeSet::new(),
@@ -262,10 +265,16 @@ impl<O: Copy> Router<O> {
         Some(token)
     }
 
-    /// Whether requests for a group wait for its leader, or for the end of a cutover.
+    pub(crate) fn set_loading(&mut self, groups: FlatSet<GroupId>) {
+        self.loading = groups;
+    }
+
+    /// Whether requests for a group wait for its leader, for the end of a cutover, or for the database.
     #[inline(always)]
     pub(crate) fn is_held_up(&self, group: GroupId) -> bool {
-        self.parked.first(group).is_some() || self.is_between_groups(group)
+        self.parked.first(group).is_some()
+            || self.is_between_groups(group)
+            || (!self.loading.is_empty() && self.loading.contains(&group))
     }
 
     /// Returns the deadline of a request that arrives now.

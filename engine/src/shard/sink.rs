@@ -33,6 +33,7 @@
 //! `changed_bytes_max` of key names per group, beyond which only their slots are tracked. A batch ends with the row
 //! that exceeds its size limit, which keeps turns short.
 
+mod acceptance;
 mod audit;
 mod changed;
 mod first_mark;
@@ -67,6 +68,8 @@ use crate::util::flat::{FlatMap, FlatSet};
 pub use crate::group::Load;
 #[doc(hidden)]
 pub use crate::machine::read_through::{Unstored, WriteSet};
+#[doc(hidden)]
+pub use acceptance::{Acceptance, Claim, Sharing, SlotSet};
 use audit::Audit;
 pub use audit::{Gap, Transition};
 pub use guard::Guard;
@@ -531,6 +534,11 @@ impl Sink {
     #[must_use]
     pub fn is_crowded(&self, proposals_max: usize) -> bool {
         self.streams.values().any(|stream| stream.is_crowded(proposals_max))
+    }
+
+    /// Returns the groups whose writers must wait, or their audit table gets a gap although the database answers.
+    pub(super) fn outrun(&self, now: Instant, engine: &Engine) -> FlatSet<GroupId> {
+        self.streams.iter().filter(|(_, stream)| stream.is_outrun(now, engine)).map(|(group, _)| *group).collect()
     }
 
     /// Takes the database's decisions on proposed writes, for the host to log. Any that do not reach the log are

@@ -5,6 +5,7 @@
 pub(crate) mod bell;
 pub(crate) mod calls;
 pub(crate) mod census;
+pub(crate) mod claim_board;
 mod client_slots;
 pub(crate) mod cluster_time;
 pub(crate) mod conflict;

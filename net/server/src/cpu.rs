@@ -133,7 +133,7 @@ impl Cpu {
         if let Some(sink) = facts.settings.sink() {
             engine.set_sink_settings(&crate::sink::mark_settings(sink, facts.settings.read_through()));
             engine.set_load_tables(crate::sink::table_numbers(sink));
-            if facts.settings.expires_rows() {
+            if facts.settings.expires_rows() == Some(true) {
                 engine.set_expiring_rows(crate::sink::unmapped_keys(sink));
             }
         }
@@ -149,7 +149,7 @@ impl Cpu {
         }
         let (versions, rules) = (Versions::new(&facts.settings.cluster().id), key_rules(&facts.settings));
         let database = facts.settings.sink().zip(rules.sink.last());
-        let database = database.map(|(settings, (_, keys))| Database::new(settings, keys.clone()));
+        let database = database.map(|(settings, (_, keys))| Database::new(&facts.settings, settings, keys.clone()));
         let mut shard = Shard::new(engine, versions, facts.placement.slots(), rules);
         let read_through = facts.settings.read_through().to_vec();
         if !read_through.is_empty() {

@@ -10,9 +10,12 @@
 //! Each group has one request in flight. A transaction is abandoned after `WRITE_WITHIN`.
 //!
 //! # Threads
-//! One, and another that loads read-through keys. CPUs send requests through queues and receive replies in their mailboxes.
+//! One, another that records accepted claims in the core, and one that loads read-through keys.
+//! CPUs send requests through queues and receive replies in their mailboxes.
 
+mod acceptance;
 mod copies;
+mod core_keys;
 #[cfg(not(quorate_no_postgres))]
 mod loader;
 #[cfg(not(quorate_no_postgres))]
@@ -27,7 +30,6 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quorate_engine::cold::ColdCollect as _;
-use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{CpuId, GroupId, LogIndex};
 use quorate_engine::sink::{self, Answer, Ask, Guard, Kept, Row};
@@ -45,6 +47,7 @@ use crate::scheduler;
 
 use self::redb::Redb;
 pub use self::redb::read_audit;
+use acceptance::Keeper;
 use copies::Age;
 #[cfg(not(quorate_no_postgres))]
 use loader::Loader;
@@ -76,6 +79,11 @@ trait Database {
     /// Executes all requests in one transaction. After an error the outcome is unknown, and the database must be
     /// reopened.
     fn answer(&mut self, requests: &[Request]) -> Result<Done, String>;
+
+    /// Returns whether the rows of read-through keys expire with them, if there are such keys and a claim was accepted.
+    fn expires_rows(&self) -> Option<bool> {
+        None
+    }
 
     /// Returns some of the keys that are set aside, to be written again.
     fn retries(&mut self) -> Result<Retries, String> {
@@ -182,7 +190,7 @@ pub(crate) fn table_numbers(settings: &SinkSettings) -> impl Fn(&[u8]) -> usize 
     }
 }
 
-/// Starts the thread that writes, and the one that loads if some keys are read-through.
+/// Starts the thread that writes, the one that records its claims, and the one that loads if some keys are read-through.
 pub(crate) fn start(
     settings: &SinkSettings,
     facts: &Facts,
@@ -211,12 +219,10 @@ pub(crate) fn start(
     #[cfg(not(quorate_no_postgres))]
     let tables: Vec<_> = tables.into_iter().filter(|map| !map.is_within(facts.settings.read_only())).collect();
     let refused_maps = RefusedMaps::new(settings.tables.clone(), facts.settings.read_through().to_vec());
+    let keeper = Keeper::new(facts, Arc::clone(&shared));
+    let keeper = scheduler::spawn("claims", move || keeper.run())?;
     scheduler::spawn("sink", move || {
         let _guard = shared.panic_guard();
-        // A read-through key can be evicted only once it is written, so clients may be waiting for this thread.
-        if loader.is_none() {
-            lower_priority();
-        }
         let writer = Writer {
             shared: &shared,
             partitions,
@@ -227,6 +233,8 @@ pub(crate) fn start(
             claimed: FlatSet::new(),
             verify_at: None,
             refused_maps,
+            // A read-through key can be evicted only once it is written, so clients may be waiting for this thread.
+            will_lower_priority: loader.is_none(),
         };
         match address {
             #[cfg(not(quorate_no_postgres))]
@@ -235,10 +243,8 @@ pub(crate) fn start(
             }
             DatabaseAddress::Redb(path) => writer.run(&mut Redb::new(path, wanted)),
         }
-        if let Some(loader) = loader {
-            // Its own guard has reported a panic.
-            let _ = loader.join();
-        }
+        // Their own guards have reported any panic.
+        loader.into_iter().chain([keeper]).for_each(|thread| _ = thread.join());
     })
 }
 
@@ -263,6 +269,8 @@ struct Writer<'a> {
     /// When to read the marks back; `None` before the first connection.
     verify_at: Option<Instant>,
     refused_maps: RefusedMaps,
+    /// Whether the thread yields to the others after its first batch. Clients wait for the claims before that.
+    will_lower_priority: bool,
 }
 
 impl Writer<'_> {
@@ -270,7 +278,7 @@ impl Writer<'_> {
         let mut history = None;
         while let Some(jobs) = self.next_requests() {
             while !self.is_open {
-                match self.history(&mut history).and_then(|history| database.open(history, self.partitions)) {
+                match self.open(database, &mut history) {
                     Ok(()) => (self.is_open, self.verify_at) = (true, Some(clock::now())),
                     Err(why) => self.record_failure(why),
                 }
@@ -294,7 +302,10 @@ impl Writer<'_> {
             }
             if !requests.is_empty() {
                 match database.answer(&requests) {
-                    Ok(done) => self.complete(&requests, done),
+                    Ok(done) => {
+                        database.expires_rows().inspect(|is_on| self.sink_queue().claims.set_expires_rows(*is_on));
+                        self.complete(&requests, done);
+                    }
                     Err(why) => {
                         self.record_failure(why);
                         requests.iter().for_each(|request| self.post(request, Answer::Failed, Vec::new()));
@@ -311,6 +322,22 @@ impl Writer<'_> {
                 self.record_success();
             }
         }
+    }
+
+    /// Connects. The first time it also checks the maps, so that no group serves before it knows which writes to refuse.
+    fn open(&mut self, database: &mut dyn Database, history: &mut Option<u64>) -> Result<(), String> {
+        let known = history.map_or_else(|| read_history(self.shared), Ok)?;
+        database.open(*history.insert(known), self.partitions)?;
+        if self.verify_at.is_none() { self.check_maps(database) } else { Ok(()) }
+    }
+
+    fn check_maps(&mut self, database: &mut dyn Database) -> Result<(), String> {
+        let findings = database.check_maps()?;
+        if let Some(keys) = self.refused_maps.update(&findings.maps) {
+            post_to_all(self.shared, &SinkMessage::Unwritable(keys));
+        }
+        self.sink_queue().record_findings(findings);
+        Ok(())
     }
 
     fn is_verification_due(&self) -> bool {
@@ -333,26 +360,14 @@ impl Writer<'_> {
             Err(why) => return self.record_failure(why),
         };
         self.sink_queue().record_set_aside(count, why);
-        let findings = match database.check_maps() {
-            Ok(findings) => findings,
-            Err(why) => return self.record_failure(why),
-        };
-        if let Some(keys) = self.refused_maps.update(&findings.maps) {
-            self.post_to_all(&SinkMessage::Unwritable(keys));
+        if let Err(why) = self.check_maps(database) {
+            return self.record_failure(why);
         }
-        self.sink_queue().record_findings(findings);
         for (cpu, group, key) in keys {
             self.shared.exchange.post_sink_message(cpu, SinkMessage::Again { group, key });
         }
         self.verify_at = Some(clock::now().saturating_add(VERIFY_EVERY));
-        self.post_to_all(&SinkMessage::Records(records));
-    }
-
-    fn post_to_all(&self, message: &SinkMessage) {
-        for cpu in (0..).map(CpuId).take(self.shared.all_counters().count()) {
-            self.shared.exchange.post_sink_message(cpu, message.clone());
-        }
-        self.shared.exchange.wake_cpus();
+        post_to_all(self.shared, &SinkMessage::Records(records));
     }
 
     /// Returns the next requests, or none if only a verification is due; `None` when the node stops.
@@ -383,45 +398,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Returns the id that tells this cluster's rows from others; the first node that needs one draws it.
-    fn history(&self, known: &mut Option<u64>) -> Result<u64, String> {
-        loop {
-            if let Some(history) = *known {
-                return Ok(history);
-            }
-            if let Some((value, _)) = self.core_value(HISTORY_KEY)? {
-                let history = str::from_utf8(&value).ok().and_then(|text| u64::from_str_radix(text, 16).ok());
-                let remedy = restore::REMEDY;
-                *known = Some(history.ok_or_else(|| format!("the core key {HISTORY_KEY} is unreadable; {remedy}"))?);
-                continue;
-            }
-            let value = format!("{:016x}", random_id().map_err(|error| error.to_string())?).into_bytes();
-            // On a conflict another node was faster, and its id counts.
-            if let Outcome::Refused(refusal) =
-                self.call_core(Operation::Set { key: HISTORY_KEY.into(), value, version: Some(0) })?
-                && !refusal.to_string().starts_with("CONFLICT")
-            {
-                return Err(format!("cannot write the core key {HISTORY_KEY}: {refusal}"));
-            }
-        }
-    }
-
-    /// Returns a value of the consistent core, and its version.
-    fn core_value(&self, key: &str) -> Result<Option<(Vec<u8>, u64)>, String> {
-        match self.call_core(Operation::Get { key: key.to_owned() })? {
-            Outcome::Value(stored) => Ok(stored.map(|stored| (stored.value, stored.version))),
-            other => Err(format!("cannot read the core key {key}: {other:?}")),
-        }
-    }
-
-    fn call_core(&self, operation: Operation) -> Result<Outcome, String> {
-        let outcome = self.shared.exchange.call_core(operation, clock::now().saturating_add(ANSWER_WITHIN));
-        let unreachable = "the consistent core does not answer; start a majority of its nodes";
-        outcome.recv_timeout(ANSWER_WITHIN).map_err(|_| String::from(unreachable))
-    }
-
     fn sink_queue(&self) -> &SinkQueue {
-        self.shared.sink_queue.as_ref().expect("this thread runs for it")
+        sink_queue(self.shared)
     }
 
     /// Marks the connection as broken, and waits before the next attempt.
@@ -449,6 +427,9 @@ impl Writer<'_> {
     }
 
     fn complete(&mut self, requests: &[Request], done: Done) {
+        if done.answers.contains(&Answer::Written) && core::mem::take(&mut self.will_lower_priority) {
+            lower_priority();
+        }
         // Claims can succeed while every write fails, so they do not end the backoff.
         let written = requests.iter().zip(&done.answers).filter(|(_, answer)| **answer == Answer::Written);
         let rows = done.rows + written.map(|(request, _)| report_audit(&request.guard)).sum::<u64>();
@@ -475,6 +456,25 @@ impl Writer<'_> {
         let at = request.batch().map_or(LogIndex(0), |batch| batch.at);
         self.shared.exchange.post_sink_message(request.cpu, SinkMessage::Answer { group, number, answer, refused, at });
     }
+}
+
+/// Returns the id that tells this cluster's rows from others; the first node that needs one draws it.
+fn read_history(shared: &Shared) -> Result<u64, String> {
+    let drawn = format!("{:016x}", random_id().map_err(|error| error.to_string())?);
+    let value = core_keys::get_or_insert(shared, HISTORY_KEY, drawn.as_bytes())?;
+    let history = str::from_utf8(&value).ok().and_then(|text| u64::from_str_radix(text, 16).ok());
+    history.ok_or_else(|| core_keys::unreadable(HISTORY_KEY))
+}
+
+fn sink_queue(shared: &Shared) -> &SinkQueue {
+    shared.sink_queue.as_ref().expect("this thread runs for it")
+}
+
+fn post_to_all(shared: &Shared, message: &SinkMessage) {
+    for cpu in (0..).map(CpuId).take(shared.all_counters().count()) {
+        shared.exchange.post_sink_message(cpu, message.clone());
+    }
+    shared.exchange.wake_cpus();
 }
 
 /// Logs the gaps of a batch that was written, and returns the number of its transitions.

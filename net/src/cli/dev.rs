@@ -150,7 +150,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         return Err(Failure::new(Exit::Usage, anyhow::anyhow!(text)));
     }
     if has_rows(&options)? {
-        let text = "the database holds rows of another cluster; nothing is written to it until you restore them with \
+        let text = "the database holds rows of another cluster; requests get LOADING until you restore them with \
                     `quorate sink load`, or discard them with SINK OVERWRITE on every node";
         write_output(&format!("{} {text}\n\n", Paint::of(Stream::Output).text(Tone::Note, "note:")))?;
     }

@@ -60,7 +60,7 @@ fn with_users(database: &Database, mode: &str) -> Shape {
         INSERT INTO orders SELECT id FROM users;
         INSERT INTO pages VALUES (1, '', 'kept'), (2, '', 'kept'), (3, '', 'kept')",
     );
-    let tables = "['{db0}user:<id> -> users(id, name, city)', '{db0}page:<id> -> pages(id, body)']";
+    let tables = "['{db0}user:<id> -> users(id, name, city) owned', '{db0}page:<id> -> pages(id, body) owned']";
     // A write with `ACK SINK` is a barrier only for its own partition.
     with_sink(Shape::one().partitions(1).standalone(), &database.address())
         .set_text("sink", "mode", mode)

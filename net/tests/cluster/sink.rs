@@ -5,7 +5,9 @@ mod connections;
 mod counting;
 mod cutovers;
 mod formats;
+mod loading;
 mod map_checks;
+mod ownership;
 mod refusals;
 mod restore;
 mod second_writer;
@@ -314,8 +316,9 @@ fn edited_rows_reach_no_reader_and_are_overwritten_on_request(database: &Databas
 
 #[test]
 fn a_database_outage_delays_only_writes_that_wait_for_it() {
-    let Some(mut database) = Database::prepare() else { return };
+    let Some(mut database) = Database::start() else { return };
     let cluster = Cluster::start(&alone(&database.address()).set_text("limits", "request_timeout", "1 s"));
+    database.crash();
     let mut client = cluster.connect(1);
     set(&mut client, "match:1", "0");
     wait_for_state(&cluster, "refused");
@@ -438,10 +441,11 @@ fn rows_of_another_cluster_stay_until_an_overwrite(database: &Database) {
         assert_eq!(before.connect(1).ask(&["SET", "match:1", "2-0", "ACK", "SINK"]), Reply::ok());
     }
     let cluster = Cluster::start(&alone(&database.address()));
-    set(&mut cluster.connect(1), "match:2", "0-0");
     wait_for_state(&cluster, "SINK OVERWRITE");
+    assert!(cluster.connect(1).ask(&["SET", "match:2", "0-0"]).is_error("LOADING"));
     assert_eq!(database.value("match:1").as_deref(), Some("2-0"));
     assert_eq!(cluster.connect(1).ask(&["SINK", "OVERWRITE"]), Reply::Int(1));
+    wait_for_reply(&mut cluster.connect(1), "SET match:2 0-0", &Reply::ok());
     assert_same(&cluster, database);
     assert_eq!(database.value("match:1"), None);
 }
@@ -508,32 +512,19 @@ fn data_lost_by_all_nodes_is_loaded_from_the_database() {
         let mut client = cluster.connect(1);
         (0..600).for_each(|number| client.send(&["SET", &format!("stock:{number}"), &number.to_string()]));
         (0..600).for_each(|_| assert_eq!(client.receive(), Reply::ok()));
-        for key in ["team:1", "team:2"] {
-            assert_eq!(client.ask(&["HSET", key, "name", "ACME"]), Reply::Int(1));
-            assert_eq!(client.ask(&["EXPIRE", key, "1000"]), Reply::Int(1));
-        }
-        assert_eq!(client.ask(&["SET", "session:2", "x", "EX", "1000"]), Reply::ok());
+        assert_eq!(client.ask(&["HSET", "team:1", "name", "ACME"]), Reply::Int(1));
+        assert_eq!(client.ask(&["EXPIRE", "team:1", "1000"]), Reply::Int(1));
         assert_eq!(client.ask(&["SET", "session:1", "x", "EX", "1000", "ACK", "SINK"]), Reply::ok());
         lose_everything(&mut cluster, nodes);
         let mut client = cluster.connect(1);
-        wait_for_reply(&mut client, "SET stock:7 new", &Reply::ok());
-        assert_eq!(client.ask(&["GET", "stock:8"]), Reply::Nil);
-        assert_eq!(client.ask(&["SET", "session:2", "new"]), Reply::ok());
-        assert_eq!(client.ask(&["HSET", "team:2", "goals", "1"]), Reply::Int(1));
-        let leader = cluster.status(1).groups[0].leader;
-        until("all is back", || {
-            assert!(matches!(cluster.connect(leader).ask(&["SINK", "LOAD"]), Reply::Int(_)));
-            (client.ask(&["DBSIZE"]) == Reply::Int(604)).then_some(())
-        });
-        assert_eq!(client.ask(&["GET", "stock:7"]), Reply::bulk("new"), "newer writes win");
+        until("it waits for the load", || client.ask(&["GET", "stock:8"]).is_error("LOADING").then_some(()));
+        assert!(client.ask(&["SET", "stock:8", "new"]).is_error("LOADING"));
+        assert_loads(&cluster, 602);
         assert_eq!(client.ask(&["GET", "stock:8"]), Reply::bulk("8"));
         assert_eq!(client.ask(&["HGET", "team:1", "name"]), Reply::bulk("ACME"));
         for key in ["session:1", "team:1"] {
             let Reply::Int(left) = client.ask(&["TTL", key]) else { panic!("a number") };
             assert!((900..=1000).contains(&left), "{key}: {left}");
-        }
-        for key in ["session:2", "team:2"] {
-            assert_eq!(client.ask(&["TTL", key]), Reply::Int(-1), "{key} was rewritten without a deadline");
         }
         assert_eq!(client.ask(&["SET", "stock:8", "9", "ACK", "SINK"]), Reply::ok(), "the database follows again");
     }
@@ -559,7 +550,7 @@ fn the_newest_of_all_copies_is_loaded() {
         assert_eq!(client.ask(&["SET", &score, "2-0", "ACK", "SINK"]), Reply::ok());
         lose_everything(&mut cluster, &ALL);
         let mut client = cluster.connect(1);
-        wait_for_reply(&mut client, &format!("GET {score}"), &Reply::Nil);
+        until("it waits for the load", || client.ask(&["GET", &score]).is_error("LOADING").then_some(()));
         until("all copies follow again", || {
             let left = [3, 2, 1].map(|node| cluster.connect(node).ask(&["SINK", "LOAD"]));
             let is_over = left.iter().all(|left| *left == Reply::Int(0));

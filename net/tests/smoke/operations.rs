@@ -74,7 +74,7 @@ fn lost_data_is_loaded_from_the_database() {
     });
     until("the key is loaded", || {
         retry(&cluster, 1, "SINK LOAD");
-        (retry(&cluster, 1, "GET k") == Reply::bulk("stored")).then_some(())
+        (cluster.connect(1).ask_line("GET k") == Reply::bulk("stored")).then_some(())
     });
 }
 

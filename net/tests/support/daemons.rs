@@ -16,7 +16,7 @@ use quorate::report::{GroupEntry, Report};
 use quorate_engine::machine::command::{Command, Op};
 use tempfile::TempDir;
 
-use super::resp::Resp;
+use super::resp::{Reply, Resp};
 
 /// Long enough for a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
@@ -267,10 +267,29 @@ impl Cluster {
             let mut cluster =
                 Self::launch(shape, &(1..=shape.node_count()).map(|id| id <= founders).collect::<Vec<_>>());
             if cluster.is_ready_or_taken() {
+                if shape.settings.iter().any(|(section, key, _)| (*section, *key) == ("sink", "database")) {
+                    cluster.wait_for_claims();
+                }
                 return cluster;
             }
         }
         panic!("no free ports after {PORT_ATTEMPTS_MAX} attempts");
+    }
+
+    /// Waits until the database has accepted every group, or a node reports why it has not.
+    fn wait_for_claims(&self) {
+        until("the database has answered", || {
+            let mut nodes = self.nodes.iter().filter(|node| node.child.is_some());
+            let mut is_done = true;
+            let has_fault = nodes.any(|node| {
+                let Reply::Array(lines) = self.connect(node.id).ask(&["SINK", "STATUS"]) else { return true };
+                let Reply::Bulk(state) = &lines[5] else { return true };
+                let Reply::Bulk(progress) = self.connect(node.id).ask(&["SINK", "PROGRESS"]) else { return true };
+                is_done &= String::from_utf8_lossy(&progress).contains(r#""unrestored":0"#);
+                state.starts_with(b"failing") || state.starts_with(b"holds rows")
+            });
+            (has_fault || is_done).then_some(())
+        });
     }
 
     /// Starts some nodes of a cluster, and waits for nothing.

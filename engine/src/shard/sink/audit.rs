@@ -10,6 +10,7 @@
 //!
 //! # Bounds
 //! The queue takes about [`QUEUE_BYTES_MAX`], and twice that after a claim. When it is full, transitions wait in the log.
+//! Before the log drops them, the leader refuses writes, unless the database has stopped answering.
 
 use core::ops::ControlFlow;
 use std::collections::VecDeque;
@@ -233,6 +234,14 @@ impl Audit {
     /// Returns the last entry through which the database has all transitions.
     pub(super) fn through(&self) -> LogIndex {
         self.queue.front().map_or(self.collected, |queued| queued.after)
+    }
+
+    /// Whether transitions wait in the older half of a log that will soon reuse its memory.
+    #[inline]
+    pub(super) fn is_at_risk(&self, engine: &Engine, seen: LogIndex) -> bool {
+        self.bytes >= QUEUE_BYTES_MAX
+            && engine.is_log_half_full()
+            && engine.changes_known_from(self.group).is_some_and(|first| self.collected.0 < first.0.midpoint(seen.0))
     }
 
     pub(super) fn len(&self) -> usize {

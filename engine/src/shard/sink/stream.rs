@@ -16,7 +16,8 @@ use super::round::Round;
 use super::set_aside::{LISTED_MAX, SET_ASIDE, SetAside};
 use super::writer::Writer;
 use super::{
-    Answer, Ask, Batch, Guard, Kept, LargeValues, Mark, Progress, Question, RETRY, Refused, Right, Settings, State,
+    Answer, Ask, Batch, Claim, Guard, Kept, LargeValues, Mark, Progress, Question, RETRY, Refused, Right, Settings,
+    State,
 };
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex};
@@ -69,6 +70,8 @@ pub(super) struct Stream {
     /// After the database has lost commits. The next claim waits for it.
     pub(super) repair: Option<Box<Repair>>,
     audit: Audit,
+    /// When the database last stored a batch or accepted a claim.
+    answered_at: Instant,
     stage: Stage,
     asked: Option<Asked>,
     /// The current request, while it is held back.
@@ -137,6 +140,7 @@ impl Stream {
             has_stale_copies: false,
             repair: None,
             audit,
+            answered_at: Instant(0),
             base: engine.seeded_at(group).unwrap_or_default(),
             stage: Stage::Unclaimed { may_overwrite: false },
             asked: None,
@@ -282,6 +286,15 @@ impl Stream {
         self.has_stale_copies = false;
         if let Stage::Foreign = self.stage {
             self.stage = Stage::Unclaimed { may_overwrite: false };
+        }
+    }
+
+    pub(super) fn claim(&self) -> Claim {
+        match self.stage {
+            Stage::Claimed { .. } => Claim::Accepted,
+            // Without its stale copies, the group claims again.
+            Stage::Foreign if !self.has_stale_copies => Claim::Refused,
+            Stage::Unclaimed { .. } | Stage::Foreign => Claim::Unanswered,
         }
     }
 
@@ -473,6 +486,7 @@ impl Stream {
         let checks_sources = matches!(self.stage, Stage::Unclaimed { may_overwrite: false });
         self.guard.inherited_marks = if checks_sources { engine.inherited_marks(self.group) } else { Vec::new() };
         self.guard.has_checked_copies = engine.has_checked_copies(self.group);
+        self.guard.version = engine.feature_version();
     }
 
     /// Forgets the earlier refusals of the rows in a batch. Nothing else keeps an unchecked key, should it be refused again.
@@ -520,6 +534,9 @@ impl Stream {
         match answer {
             Answer::Written => self.proposals.on_written(self.group, refused, (now, timeout), settled),
             Answer::Claimed { .. } | Answer::Fenced | Answer::Foreign | Answer::Failed => self.proposals.on_failed(),
+        }
+        if let Answer::Claimed { .. } | Answer::Written = answer {
+            self.answered_at = now;
         }
         if let Answer::Claimed { .. } = answer {
             self.inherit_set_aside(settings, engine, refused);
@@ -664,6 +681,13 @@ impl Stream {
             self.stage = Stage::Unclaimed { may_overwrite: true };
         }
         self.changed.add_range(self.slots(engine));
+    }
+
+    /// Whether further writes would push transitions out of the log that a slow database has yet to get.
+    pub(super) fn is_outrun(&self, now: Instant, engine: &Engine) -> bool {
+        self.audit.is_at_risk(engine, self.seen)
+            && matches!(self.stage, Stage::Claimed { .. })
+            && now.since(self.answered_at) < engine.settings().request_timeout
     }
 
     pub(super) fn is_crowded(&self, proposals_max: usize) -> bool {

@@ -510,8 +510,8 @@ pub const KEYS: &[Key] = &[
         Kind::Tables { len_max: 64 },
         Fallback::Absent("keys are written only to quorate.keys"),
         "mappings from keys to your own tables: <id> in the pattern fills the primary key column id; hash fields \
-         fill the columns of the same name, and a string fills the one other column; semicolon-separated in the \
-         environment",
+         fill the columns of the same name, and a string fills the one other column; a map that ends in owned may \
+         overwrite and delete the rows that its table already has; semicolon-separated in the environment",
     ),
     key(
         KeyId::SinkMode,

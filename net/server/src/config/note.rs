@@ -31,8 +31,6 @@ pub enum Note {
         /// Its address.
         address: SocketAddr,
     },
-    /// Keys outside `sink.read_through` are mapped to the user's tables, so whatever removes one deletes a row there.
-    TablesMapped,
 }
 
 impl fmt::Display for Note {
@@ -60,11 +58,6 @@ impl fmt::Display for Note {
                 f,
                 "listen.peer {address} can be reached from other machines and anyone who reaches it can act as a \
                  node; require [tls] or cluster.secret, or keep this port inside a trusted network"
-            ),
-            Self::TablesMapped => f.write_str(
-                "sink.tables mirrors keys into your tables and is no cache of them: DEL, expiry and FLUSHALL delete rows, \
-                 a write overwrites a row even with NX, and GET does not read one; map only tables that Quorate owns, or \
-                 list their keys in sink.read_through",
             ),
         }
     }

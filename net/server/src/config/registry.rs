@@ -281,7 +281,7 @@ pub(crate) static NODE_ZONE: Key = named(
 pub(super) static SINK_EXPIRE_ROWS: Key = named(
     ("sink", "expire_rows"),
     Kind::Flag,
-    Fallback::Text("false"),
+    Fallback::Absent("the database keeps its setting, which is true for a new one"),
     "whether an expiry ends the value of a read-through key in quorate.keys, and not only its copy; must be \
      equal on all nodes",
 );

@@ -380,9 +380,12 @@ impl Settings {
         if let Some(Value::Patterns(patterns)) = self.named(&registry::SINK_READ_ONLY) { patterns } else { &[] }
     }
 
-    /// Whether the rows of read-through keys in `quorate.keys` expire with them.
-    pub(crate) fn expires_rows(&self) -> bool {
-        !self.read_through().is_empty() && self.named(&registry::SINK_EXPIRE_ROWS) == Some(&Value::Flag(true))
+    /// Whether the rows of read-through keys in `quorate.keys` expire with them; `None` leaves that to the database.
+    pub(crate) fn expires_rows(&self) -> Option<bool> {
+        if self.read_through().is_empty() {
+            return Some(false);
+        }
+        self.named(&registry::SINK_EXPIRE_ROWS).map(|value| *value == Value::Flag(true))
     }
 
     /// Returns the patterns of the keys that are a cache of the database.

@@ -1,7 +1,8 @@
 //! Maps keys to rows of a user-defined table: `match:<id> -> matches(id, score)`.
 //!
 //! The part of a key that matches `<id>` goes into column `id`. For a hash, each other column takes the field of the
-//! same name. For a string, the one other column takes the value.
+//! same name. For a string, the one other column takes the value. A last word `owned` gives up the rows that the table
+//! already has.
 
 use std::fmt;
 
@@ -16,6 +17,8 @@ pub struct TableMap {
     pub table: Vec<String>,
     /// All columns that are written, those of the key among them.
     pub columns: Vec<String>,
+    /// Whether the keys may overwrite and delete rows that Quorate did not write.
+    pub is_owner: bool,
 }
 
 /// A segment of a key pattern.
@@ -30,13 +33,20 @@ pub enum Piece {
 
 impl TableMap {
     /// Parses a mapping in the configuration syntax.
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let (keys, rest) = text.split_once("->")?;
-        let (table, columns) = rest.trim().strip_suffix(')')?.split_once('(')?;
+        let (rest, option) = rest.split_once(')')?;
+        let (table, columns) = rest.split_once('(')?;
+        let is_owner = match option.trim() {
+            "" => false,
+            "owned" => true,
+            _ => return None,
+        };
         let names = |text: &str, separator| -> Option<Vec<String>> {
             text.split(separator).map(|name| is_name(name.trim()).then(|| name.trim().to_owned())).collect()
         };
-        let map = Self { keys: pieces(keys.trim())?, table: names(table, '.')?, columns: names(columns, ',')? };
+        let map =
+            Self { keys: pieces(keys.trim())?, table: names(table, '.')?, columns: names(columns, ',')?, is_owner };
         let is_column = |name: &String| map.columns.contains(name);
         let is_whole = map.key_columns().next().is_some() && map.key_columns().all(is_column) && map.table.len() <= 2;
         let is_once = |(at, name): (usize, &String)| !map.columns[..at].contains(name);
@@ -107,6 +117,7 @@ fn pieces(keys: &str) -> Option<Vec<Piece>> {
     Some(pieces)
 }
 
+/// Only the alternate form has `owned`. The plain one identifies the map in the database and among the nodes.
 impl fmt::Display for TableMap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for piece in &self.keys {
@@ -115,7 +126,8 @@ impl fmt::Display for TableMap {
                 Piece::Column(name) => write!(f, "<{name}>")?,
             }
         }
-        write!(f, " -> {}({})", self.table.join("."), self.columns.join(", "))
+        write!(f, " -> {}({})", self.table.join("."), self.columns.join(", "))?;
+        if self.is_owner && f.alternate() { f.write_str(" owned") } else { Ok(()) }
     }
 }
 
@@ -132,8 +144,9 @@ mod tests {
             "match:<id> -> matches(id, score)",
             "{league:<league>}:<id>:score -> sport.scores(id, league, home, away)",
             "<name> -> names(name)",
+            "<name> -> names(name) owned",
         ] {
-            assert_eq!(TableMap::parse(text).map(|map| map.to_string()).as_deref(), Some(text));
+            assert_eq!(TableMap::parse(text).map(|map| format!("{map:#}")).as_deref(), Some(text));
         }
     }
 
@@ -165,6 +178,7 @@ mod tests {
             "<a> -> x.y.z(a)",
             "<a> -> t(a); drop table t(a)",
             "<a -> t(a)",
+            "<a> -> t(a) own",
         ] {
             assert_eq!(TableMap::parse(text), None, "{text}");
         }

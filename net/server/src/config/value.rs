@@ -190,7 +190,7 @@ impl Value {
                 format!("[{}]", patterns.join(", "))
             }
             Self::Tables(maps) => {
-                let maps: Vec<String> = maps.iter().map(|map| quoted(&map.to_string())).collect();
+                let maps: Vec<String> = maps.iter().map(|map| quoted(&format!("{map:#}"))).collect();
                 format!("[{}]", maps.join(", "))
             }
             Self::Cpus(plan) => plan.to_string(),
@@ -213,7 +213,7 @@ impl Value {
             Self::Flag(flag) => (*flag).into(),
             Self::Database(address) => address.to_string().into(),
             Self::Patterns(patterns) => patterns.clone().into(),
-            Self::Tables(maps) => maps.iter().map(ToString::to_string).collect::<Vec<String>>().into(),
+            Self::Tables(maps) => maps.iter().map(|map| format!("{map:#}")).collect::<Vec<String>>().into(),
             Self::Cpus(CpuPlan::Count(count)) => (*count).into(),
             Self::Cpus(CpuPlan::Pinned(cpus)) => cpus.clone().into(),
         }

@@ -37,7 +37,7 @@ use quorate_engine::output::Token;
 use quorate_engine::quorum::QuorumPolicy;
 use quorate_engine::router::GroupNews;
 use quorate_engine::serving::Unwritable;
-use quorate_engine::sink::{Answer, Kept, Load, Refused, Row};
+use quorate_engine::sink::{Acceptance, Answer, Kept, Load, Refused, Row};
 use quorate_engine::time::Instant;
 use tokio::sync::oneshot;
 
@@ -235,6 +235,8 @@ pub(crate) enum SinkMessage {
     Records(Arc<BTreeMap<GroupId, Kept>>),
     /// The keys whose writes are refused from now on.
     Unwritable(Unwritable),
+    /// The groups that may serve, as the consistent core has recorded them.
+    Acceptance(Acceptance),
 }
 
 /// A queued core operation.

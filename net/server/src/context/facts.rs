@@ -339,7 +339,7 @@ fn fingerprint(settings: &Settings) -> u64 {
         text.push_str(&format!("|read only {pattern}"));
     }
     // A node without it would load values that have ended.
-    if settings.expires_rows() {
+    if settings.expires_rows() == Some(true) {
         text.push_str("|expire rows");
     }
     let low = u64::from(crc32c::crc32c(text.as_bytes()));

@@ -11,6 +11,7 @@ use quorate_engine::sink::{self, Ask, Batch, Guard, LargeValues, Progress, Quest
 use quorate_engine::slots::SlotRange;
 use quorate_engine::time::Instant;
 
+use super::claim_board::ClaimBoard;
 use super::load_queue::LoadQueue;
 use crate::config::table_map::TableMap;
 use crate::io::clock;
@@ -29,6 +30,7 @@ const PAUSED: &str = "the sink is paused; run SINK RESUME";
 pub(crate) struct SinkQueue {
     jobs: mpsc::Sender<Job>,
     pub(crate) loads: LoadQueue,
+    pub(crate) claims: ClaimBoard,
     board: Mutex<SinkStatus>,
     /// The latest report of each CPU.
     progress: Vec<Mutex<CpuProgress>>,
@@ -188,7 +190,8 @@ impl SinkQueue {
         let progress = (0..cpu_count).map(unknown).collect();
         let (loads, board, halts, partial, changed) = Default::default();
         let lags = (0..cpu_count).map(|_| Mutex::default()).collect();
-        (Self { jobs, loads, board, progress, lags, halts, partial, changed }, receiver)
+        let claims = ClaimBoard::new(cpu_count);
+        (Self { jobs, loads, claims, board, progress, lags, halts, partial, changed }, receiver)
     }
 
     /// Queues a claim or a batch.
@@ -284,6 +287,7 @@ impl SinkQueue {
     /// Ends the thread, as soon as its transaction is over.
     pub(crate) fn end(&self) {
         self.board.lock().is_closed = true;
+        self.claims.wake();
         self.changed.notify_all();
     }
 

@@ -1,6 +1,7 @@
 //! Feeds this CPU's changes to the database sink. A node writes the groups that it leads, or all that it holds if each node has
 //! its own database. The shard holds the replies that wait for it.
 
+mod claims;
 mod commands;
 mod loading;
 mod progress;
@@ -16,17 +17,18 @@ use quorate_engine::ids::{GroupId, LogIndex};
 use quorate_engine::machine::command::Command;
 use quorate_engine::router::{Route, Task};
 use quorate_engine::scheduler::{Backlog, Job};
-use quorate_engine::sink::{Answer, Progress, Right, Settings, Sink, State};
+use quorate_engine::sink::{Answer, Progress, Right, Settings, Sharing, Sink, State};
 use quorate_engine::slots::slot_of;
 use quorate_engine::time::Instant;
 
 use super::env::Env;
 use super::front::Front;
 use super::origin::{Origin, Shard};
-use crate::config::{DatabaseAddress, SinkSettings};
+use crate::config::{self, DatabaseAddress, SinkSettings};
 use crate::context::exchange::SinkMessage;
 use crate::context::sink_queue::{CpuProgress, SinkQueue};
 
+use claims::Claims;
 pub(crate) use commands::COMMANDS;
 pub(crate) use loading::Loading;
 
@@ -39,6 +41,7 @@ const DELAY_MAX: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub(crate) struct Database {
     sink: Sink,
+    claims: Claims,
     /// Whether every node has a database of its own, for all that it holds.
     is_own: bool,
     /// See [`CpuProgress::rewritten`].
@@ -48,9 +51,11 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    pub(crate) fn new(settings: &SinkSettings, wanted: quorate_engine::sink::Wanted) -> Self {
+    pub(crate) fn new(all: &config::Settings, settings: &SinkSettings, wanted: quorate_engine::sink::Wanted) -> Self {
         let sink = Sink::new(Settings { wanted, interval: settings.interval, ..Settings::default() });
-        Self { sink, rewritten: 0, backlog: None, is_own: matches!(settings.database, DatabaseAddress::Redb(_)) }
+        let is_own = matches!(settings.database, DatabaseAddress::Redb(_));
+        let claims = Claims::new(all, if is_own { Sharing::PerNode } else { Sharing::Shared });
+        Self { sink, claims, rewritten: 0, backlog: None, is_own }
     }
 
     /// Looks at what the shard may have committed, and asks the database for what follows.
@@ -89,8 +94,29 @@ impl Database {
         }
     }
 
-    /// Handles a response of the database or a command of an operator.
-    pub(crate) fn receive(&mut self, shard: &mut Shard, front: &mut Front, message: SinkMessage) {
+    /// Handles responses of the database and commands of an operator.
+    pub(crate) fn receive(
+        &mut self,
+        shard: &mut Shard,
+        front: &mut Front,
+        messages: impl IntoIterator<Item = SinkMessage>,
+    ) {
+        let mut affects_claims = false;
+        for message in messages {
+            affects_claims |= !matches!(
+                message,
+                SinkMessage::Answer { answer: Answer::Written, .. }
+                    | SinkMessage::Again { .. }
+                    | SinkMessage::Loaded { .. }
+            );
+            self.handle(shard, front, message);
+        }
+        if affects_claims {
+            self.claims.advance(shard, front, &self.sink);
+        }
+    }
+
+    fn handle(&mut self, shard: &mut Shard, front: &mut Front, message: SinkMessage) {
         let (sink, now) = (&mut self.sink, front.env.now);
         match message {
             SinkMessage::Answer { group, number, answer, refused, at } => {
@@ -107,7 +133,11 @@ impl Database {
             SinkMessage::Unrelated { group, number } => sink.hear_unrelated(now, shard.engine(), (group, number)),
             SinkMessage::Again { group, key } => sink.write_again(now, group, &key),
             SinkMessage::Loaded { load, row } => read_through::finish_load(shard, now, &load, row),
-            SinkMessage::Overwrite => sink.overwrite_tables(now, shard.engine()),
+            SinkMessage::Overwrite => {
+                sink.groups().for_each(|group| self.claims.record_decision(shard, group));
+                sink.overwrite_tables(now, shard.engine());
+            }
+            SinkMessage::Acceptance(acceptance) => self.claims.set_acceptance(shard, &front.env, acceptance),
             SinkMessage::Records(records) => sink.verify(now, &records),
             SinkMessage::Unwritable(keys) => shard.set_unwritable(keys),
             SinkMessage::Load => {
@@ -123,6 +153,7 @@ impl Database {
             }
             SinkMessage::Rows { group, rows } => {
                 if front.loading.take_page(shard.table(), group, rows) {
+                    self.claims.record_decision(shard, group);
                     sink.overwrite(now, shard.engine(), Some(group));
                 }
             }
@@ -131,7 +162,7 @@ impl Database {
 
     /// Writes from here what is led here, and nothing else; gives up on the database where that is due.
     pub(crate) fn follow_leaders(&mut self, shard: &mut Shard, front: &mut Front) {
-        let (Self { sink, is_own, rewritten, .. }, shared) = (self, Arc::clone(&front.env.shared));
+        let (Self { sink, claims, is_own, rewritten, .. }, shared) = (self, Arc::clone(&front.env.shared));
         let Some(sink_queue) = &shared.sink_queue else { return };
         let deposed = || String::from("this node is no longer the leader");
         for group in sink.groups().filter(|group| !shard.engine().has_group(*group)).collect::<Vec<_>>() {
@@ -158,12 +189,13 @@ impl Database {
             }
         }
         shard.expire_held(front, None, || sink_queue.reason());
+        claims.advance(shard, front, sink);
         let claimed = sink.progress().filter(|one| matches!(one.state, State::Following | State::Copying));
         let claimed: FlatSet<GroupId> = claimed.map(|one| one.group).collect();
         // Until a claim succeeds, the contents of the database are unknown. Every new epoch starts with a claim.
         let unrestored = groups.into_iter().filter(|group| match shard.table().route(*group) {
             Route::Unformed | Route::Lost(_) => true,
-            Route::Led(_) if claimed.contains(group) => false,
+            Route::Led(_) if claimed.contains(group) && !shard.is_loading(*group) => false,
             Route::Led(leader) => leader == front.env.facts.node || (*is_own && shard.holds(*group)),
         });
         let (unrestored, loaded) = (unrestored.count() as u64, front.loading.loaded());

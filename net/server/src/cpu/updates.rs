@@ -70,7 +70,7 @@ impl Cpu {
             shard.review_nodes(front.env.members.nodes().map(|(node, _)| node));
         }
         if let Some(database) = &mut self.database {
-            mail.database.into_iter().for_each(|message| database.receive(shard, front, message));
+            database.receive(shard, front, mail.database);
         }
         if mail.has_events {
             front.subscriptions.watchers.push(&front.env, &mut front.conns, shard.scheduler().budget());

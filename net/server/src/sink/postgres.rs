@@ -6,7 +6,9 @@
 //!  quorate.groups   grp, history, wanted, loss_gen, epoch, term, through, latest
 //!  quorate.maps     place, map                                   the installed table maps
 //!  quorate.filled_maps   map                                     those whose tables have had a full copy
+//!  quorate.owned_tables  name                                    the user's tables that may mirror keys
 //!  quorate.format   version
+//!  quorate.settings name, is_on                                  `sink.expire_rows`, for the nodes that do not set it
 //!  quorate.read_through  pattern, regex, wanted, is_stored      the keys of which the cluster is only a cache
 //!  quorate.write_sets    slot, pinned_at, writes                 which writes to pinned keys their rows have
 //!  quorate.set_aside     key, slot, why                          the keys whose rows are to be written again
@@ -21,11 +23,13 @@ mod audit;
 mod cached_table;
 mod connect;
 mod dependencies;
+mod expiry;
 mod hosts;
 mod installation;
 mod map_check;
 mod marks;
 mod obstacles;
+mod ownership;
 mod purge;
 mod read_through;
 mod rows;
@@ -209,12 +213,16 @@ impl Postgres {
         let maps = self.tables.clone();
         self.run(ANSWER_WITHIN.saturating_add(timeout), async |session| {
             let deadline = tokio::time::Instant::now() + timeout;
-            while !schema::check(&session.client, &session.read_through).await?.has("read_through") {
-                if deadline <= tokio::time::Instant::now() {
+            let found = loop {
+                let found = schema::check(&session.client, &session.read_through).await?;
+                if found.has("read_through") {
+                    break found;
+                } else if deadline <= tokio::time::Instant::now() {
                     return Err(Error::Unclaimed);
                 }
                 tokio::time::sleep(SET_UP_POLL_EVERY).await;
-            }
+            };
+            session.read_through.read_expiry(&session.client, &found).await?;
             session.read_through.describe(&session.client, &maps).await
         })
     }
@@ -283,6 +291,12 @@ impl Database for Postgres {
                 session.installation.on_rollback();
             }
         })
+    }
+
+    fn expires_rows(&self) -> Option<bool> {
+        let (session, ..) = self.connection.as_ref()?;
+        let keys = &session.read_through;
+        (keys.regex().is_some() && session.installation.is_committed()).then(|| keys.expires_rows(None))
     }
 
     fn retries(&mut self) -> Result<Retries, String> {
@@ -411,6 +425,7 @@ impl Session {
     /// Accepts or refuses each request, and updates the records of their groups. Installs the maps if it accepts any.
     async fn decide(&mut self, requests: &[Request]) -> Result<Done, Error> {
         let mut groups = self.lock_groups(requests).await?;
+        requests.iter().for_each(|request| self.installation.raise_version(request.guard.version()));
         self.installation.lock(&self.client).await?;
         let (mut answers, mut changed) = (Vec::with_capacity(requests.len()), FlatMap::new());
         let mut unrelated = Vec::new();

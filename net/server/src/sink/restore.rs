@@ -1,6 +1,5 @@
 //! Reads the pages of a restore. Where each node has its own file, the consistent core first decides which is loaded.
 
-use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::CpuId;
 use quorate_engine::sink::Row;
@@ -10,12 +9,10 @@ use crate::context::exchange::SinkMessage;
 use crate::context::sink_queue::{LoadHalt, Page};
 
 use super::copies::{Age, BUNDLE, Bundle, Copies, Verdict};
-use super::{Database, Writer};
+use super::{Database, Writer, core_keys};
 
 /// Prefix of the core keys that hold a [`Bundle`].
 const COPIES_KEY: &str = "quorate:copies:";
-/// Attempts to update a bundle that other nodes update at the same time.
-const ATTEMPTS_MAX: u32 = 16;
 
 /// The reply to `SINK PROGRESS`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -120,45 +117,27 @@ impl Writer<'_> {
         if pages.is_empty() {
             return Ok(Bundle::new());
         }
-        for _ in 0..ATTEMPTS_MAX {
-            let (before, version) = self.stored_bundle(key)?;
-            let mut bundle = before.clone();
+        let stored = core_keys::update(self.shared, key, &|stored| {
+            let mut bundle = match stored.map(|value| (value, parse_bundle(key, value))) {
+                // It is left as it is, and fails the load below.
+                Some((value, Err(_))) => return Ok(value.to_vec()),
+                Some((_, Ok(bundle))) => bundle,
+                None => Bundle::new(),
+            };
             for (page, argument) in pages {
                 let copies = bundle.entry(page.group.0).or_default();
                 copies.begin(page.loss_gen);
                 change(copies, page, argument);
             }
-            if bundle == before {
-                return Ok(bundle);
-            }
-            let value = crate::json::to_vec(&bundle);
-            let set = Operation::Set { key: key.to_owned(), value, version: Some(version) };
-            match self.call_core(set).map_err(LoadHalt::Retry)? {
-                Outcome::Refused(refusal) if refusal.to_string().starts_with("CONFLICT") => {}
-                Outcome::Refused(refusal) => return Err(LoadHalt::Retry(refusal.to_string())),
-                _ => return Ok(bundle),
-            }
-        }
-        Err(LoadHalt::Retry(format!("other nodes keep changing the core key {key}")))
-    }
-
-    /// Returns a bundle and its version in the core.
-    fn stored_bundle(&self, key: &str) -> Result<(Bundle, u64), LoadHalt> {
-        let Some((value, version)) = self.core_value(key).map_err(LoadHalt::Retry)? else {
-            return Ok((Bundle::new(), 0));
-        };
-        Ok((parse_bundle(key, &value).map_err(LoadHalt::Failed)?, version))
+            Ok(crate::json::to_vec(&bundle))
+        });
+        parse_bundle(key, &stored.map_err(LoadHalt::Retry)?).map_err(LoadHalt::Failed)
     }
 }
 
 fn parse_bundle(key: &str, value: &[u8]) -> Result<Bundle, String> {
-    serde_json::from_slice(value).map_err(|error| {
-        format!("the core key {key}, which records the newest file, is unreadable ({error}); {REMEDY}")
-    })
+    serde_json::from_slice(value).map_err(|_| core_keys::unreadable(key))
 }
-
-/// Clients cannot write the cluster's own core keys, so an unreadable one cannot be repaired in place.
-pub(super) const REMEDY: &str = "run the release that wrote it, or load the database into a new cluster";
 
 #[cfg(test)]
 mod tests {

@@ -111,7 +111,8 @@ fn overwrites_and_restores_pass_read_through_rows_by(database: &Database) {
 fn rows_outlive_their_pattern(database: &Database) {
     let shape = cache_of(database, one_group());
     database.ask("ALTER TABLE users ALTER email SET DEFAULT ''");
-    let mirror = with_sink(one_group(), &database.address()).set("sink", "tables", "['user:<id> -> users(id, name)']");
+    let mirror =
+        with_sink(one_group(), &database.address()).set("sink", "tables", "['user:<id> -> users(id, name) owned']");
     let write = |cluster: Cluster, line: &str| {
         retry_cli(&cluster, 1, "sink load");
         assert_eq!(ask(&mut cluster.connect(1), line), Reply::ok());
@@ -163,7 +164,6 @@ fn a_restored_copy_yields_to_its_row(database: &Database) {
         assert_eq!(ask(client, line), Reply::ok());
     }
     crate::backup::recreate(&mut cluster, &[1], &backup, "restored");
-    wait_for_change(&mut cluster.connect(1), "DBSIZE", &Reply::Int(0));
     until("it stands back", || text(&status(&cluster, 1, "state")).contains("sink load").then_some(()));
     retry_cli(&cluster, 1, "sink load");
     for line in ["GET n:stored", "GET n:pinned"] {
@@ -204,21 +204,24 @@ fn every_step_of_a_restore_names_the_unstored_writes_that_it_drops() {
 /// The cluster has had a loss, after which the keys could be mistaken for old copies.
 fn a_new_pattern_keeps_its_keys_on_the_database_of_another_cluster(database: &Database) {
     let shape = with_sink(one_group(), &database.address());
-    let other = Cluster::start(&shape);
-    assert_eq!(ask(&mut other.connect(1), "SET {a}old theirs ACK SINK"), Reply::ok());
-    drop(other);
-
     let mut cluster = Cluster::start(&shape);
     cluster.kill_together(&[1]);
     start(&mut cluster, &[1]);
     until("it listens", || cluster.try_status(1));
     accept_loss(&cluster);
-    wait_for_reply(&mut cluster.connect(1), "SET {a}n early", &Reply::ok());
+    retry_cli(&cluster, 1, "sink load");
+    assert_eq!(ask(&mut cluster.connect(1), "SET {a}n early"), Reply::ok());
     terminate(&mut cluster, &[1]);
+
+    let other = Cluster::start(&shape);
+    assert_eq!(ask(&mut other.connect(1), "SINK OVERWRITE"), Reply::Int(1));
+    wait_for_reply(&mut other.connect(1), "SET {a}old theirs ACK SINK", &Reply::ok());
+    assert_eq!(database.value("{a}n"), None);
+    drop(other);
+
     cluster.node_mut(1).start_with(&["--set", "sink.read_through=*n"]);
     until("it serves", || cluster.try_status(1)?.is_serving().then_some(()));
     until("it stands back", || text(&status(&cluster, 1, "state")).contains("sink load").then_some(()));
-    assert_eq!(ask(&mut cluster.connect(1), "GET {a}n"), Reply::bulk("early"));
 
     retry_cli(&cluster, 1, "sink load");
     flush(&mut cluster.connect(1));

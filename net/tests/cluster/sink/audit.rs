@@ -26,7 +26,11 @@ fn assert_audited(database: &Database, count: usize) {
 
 #[test]
 fn postgres_gets_each_transition_once() {
-    on_one_server(&[the_leader_dies_with_a_backlog, groups_are_split_and_merged]);
+    on_one_server(&[
+        the_leader_dies_with_a_backlog,
+        groups_are_split_and_merged,
+        a_slow_database_slows_the_writers_down,
+    ]);
 }
 
 fn the_leader_dies_with_a_backlog(database: &Database) {
@@ -50,6 +54,26 @@ fn the_leader_dies_with_a_backlog(database: &Database) {
         "SELECT machine, from_state, to_state, trigger, action, input::text FROM quorate.transitions WHERE input > 101";
     let rows = until("the row is there", || Some(database.ask(query)).filter(|rows| !rows.is_empty()));
     assert_eq!(rows, [[r"\'); --\x00", "running", "running", "temperature", "say \"hot\"\ntwice", "1e+300"]]);
+}
+
+/// The names are long, so that the transitions exceed both the queue and the log, and 200 of them fill a batch.
+fn a_slow_database_slows_the_writers_down(database: &Database) {
+    const COUNT: usize = 15_000;
+    let cluster = Cluster::start(&alone(&database.address()).small_log());
+    let mut client = connect(&cluster, 1);
+    assert_eq!(client.ask(&["SM", "SHARE", "press", PRESS]), Reply::ok());
+    database.ask("ALTER TABLE quorate.groups ADD CHECK (pg_sleep(0.4)::text = '')");
+    let (name, mut count) = ("m".repeat(1000), 0);
+    let apply = vec!["SM.APPLY", &name, "temperature", "VALUE", "100.5", "USING", "press"];
+    until("the writes are refused for a while", || {
+        let replies = client.pipeline(std::iter::repeat_n(apply.clone(), 500));
+        count += replies.iter().filter(|reply| !reply.is_error("OVERLOAD")).count();
+        (count >= COUNT || replies[0].is_error("OVERLOAD")).then_some(())
+    });
+    database.ask("ALTER TABLE quorate.groups DROP CONSTRAINT groups_check");
+    wait_for_reply(&mut client, "SET k v ACK SINK", &Reply::ok());
+    let stored = "SELECT count(*) FROM quorate.transitions; SELECT count(*) FROM quorate.transition_gaps";
+    assert_eq!(database.ask(stored), [[count.to_string()], [String::from("0")]]);
 }
 
 fn groups_are_split_and_merged(database: &Database) {

@@ -137,6 +137,8 @@ fn a_schema_loads_with_its_read_through_rows_and_changes_none(database: &Databas
     assert_loads_fixture(&cluster);
     let mut client = cluster.connect(1);
     assert_eq!(client.ask(&["GET", "page:home"]), Reply::bulk("welcome"));
+    assert_eq!(client.ask(&["PEXPIRE", "page:home", "1"]), Reply::Int(1));
+    wait_for_change(&mut client, "TTL page:home", &Reply::Int(-1));
     assert_eq!(client.ask(&["HMGET", "user:1", "name", "city"]), Reply::Array(["Ann", "Ulm"].map(Reply::bulk).into()));
     assert_eq!(client.ask(&["HSET", "user:1", "city", "Rome"]), Reply::Int(0));
     wait_for_change(&mut client, "CACHE.EVICT user:1", &Reply::Int(1));
@@ -168,7 +170,7 @@ fn a_newer_or_unreadable_schema_is_refused_until_it_is_corrected(database: &Data
 }
 
 #[test]
-fn a_damaged_file_is_refused_and_the_node_keeps_serving() {
+fn a_damaged_file_is_refused_and_not_taken_for_an_empty_one() {
     let damages: [fn(&mut [u8], usize); 3] =
         [|file, at| file[at + 6] = b'9', |file, at| file[at & !4095..][..4096].fill(0), |file, _| file[..4096].fill(0)];
     for damage in damages {
@@ -177,7 +179,7 @@ fn a_damaged_file_is_refused_and_the_node_keeps_serving() {
         let cluster = on_file(|path| fs::write(path, bytes).expect("our file"));
         wait_for_state(&cluster, "is damaged");
         assert_load_fails(&cluster, "1", "is damaged");
-        assert_eq!(cluster.connect(1).ask(&["GET", "price"]), Reply::Nil);
+        assert!(cluster.connect(1).ask(&["GET", "price"]).is_error("LOADING"));
         fs::remove_file(file_of(&cluster)).expect("our file");
         assert_loads(&cluster, 0);
         assert_private(&cluster);

@@ -26,7 +26,7 @@ fn a_map_works_or_is_reported_at_the_start() {
 /// Starts a node with one map for each table, such as `t(id, v)`. Those whose names begin with `c` are read-through.
 fn start_with(address: &str, tables: &[&str]) -> Cluster {
     let name = |table: &str| table.split('(').next().expect("a name").to_owned();
-    let maps: Vec<String> = tables.iter().map(|table| format!("{}:<id> -> {table}", name(table))).collect();
+    let maps: Vec<String> = tables.iter().map(|table| format!("{}:<id> -> {table} owned", name(table))).collect();
     let shape = alone(address).set("sink", "tables", format!("{maps:?}")).set("sink", "read_through", "['c*']");
     let cluster = Cluster::start(&shape.set_text("sink", "mode", "group"));
     wait_for_reply(&mut cluster.connect(1), "SET ready 1", &Reply::ok());

@@ -78,7 +78,7 @@ fn a_load_is_not_finished_while_the_only_file_is_unavailable() {
     start_all(&mut cluster);
     assert_eq!(cluster.connect(3).ask(&["SINK", "PAUSE"]), Reply::ok());
     accept_loss(&cluster);
-    wait_for_reply(&mut cluster.connect(3), "DBSIZE", &Reply::Int(0));
+    until("it waits for the file", || cluster.connect(3).ask(&["DBSIZE"]).is_error("LOADING").then_some(()));
     assert_load_fails(&cluster, "1", "node 3: the sink is paused");
     assert_eq!(cluster.connect(3).ask(&["SINK", "LOAD"]), Reply::Int(1), "its claim is not answered yet");
     assert_eq!(cluster.connect(3).ask(&["SINK", "RESUME"]), Reply::ok());

@@ -23,6 +23,7 @@ fn only_the_owner_and_its_commands_change_tables() {
 fn ordinary_schemas_work() {
     on_one_server(&[
         a_column_may_change_its_type_under_a_running_node,
+        a_migration_of_one_column_refuses_no_write_to_another,
         a_trigger_may_skip_a_redundant_update,
         a_write_that_row_security_skips_is_refused,
     ]);
@@ -234,6 +235,23 @@ fn a_column_may_change_its_type_under_a_running_node(database: &Database) {
     }
 }
 
+fn a_migration_of_one_column_refuses_no_write_to_another(database: &Database) {
+    let shape = mapped(database, &["name", "tier", "age", "tags"]);
+    database.ask("CREATE TYPE tier AS ENUM ('gold')");
+    in_both(database, "ALTER TABLE @ ALTER tier TYPE tier USING tier::tier");
+    let cluster = Cluster::start(&shape);
+    assert_both(&cluster, "HSET @:1 name ann tier gold age old tags a,b", &Reply::Int(4));
+    database.ask("ALTER TYPE tier RENAME VALUE 'gold' TO 'top'");
+    in_both(database, "ALTER TABLE @ ALTER age TYPE integer USING 90, ALTER tags TYPE jsonb USING '[1]'");
+    assert_both(&cluster, "HSET @:1 name bo", &Reply::Int(0));
+    assert_eq!(in_both(database, "TABLE @"), [["1", "bo", "top", "90", "[1]"]; 2]);
+    for key in ["cached:1", "mirrored:1"] {
+        assert!(ask(&cluster, 1, &format!("HSET {key} age young")).is_error("SINKREFUSED"));
+    }
+    assert_both(&cluster, "HDEL @:1 name", &Reply::Int(1));
+    assert_eq!(in_both(database, "TABLE @"), [["1", "(null)", "top", "90", "[1]"]; 2]);
+}
+
 fn a_trigger_may_skip_a_redundant_update(database: &Database) {
     let cluster = Cluster::start(&mapped(database, &["body"]));
     in_both(
@@ -274,7 +292,7 @@ fn trees(database: &Database, mode: &str) -> Cluster {
         "CREATE TABLE @ (id integer PRIMARY KEY, name text UNIQUE, parent integer REFERENCES @ ON DELETE CASCADE, note text);
         INSERT INTO @ SELECT n, n, CASE WHEN n IN (2, 3, 5, 6) THEN n - 1 END, 'kept' FROM generate_series(0, 7) AS n",
     );
-    let maps = TABLES.map(|table| format!("{{{table}}}:<id> -> {table}(id, name, parent)"));
+    let maps = TABLES.map(|table| format!("{{{table}}}:<id> -> {table}(id, name, parent) owned"));
     let shape = alone(&database.address()).set("sink", "tables", format!("{maps:?}"));
     let cluster = Cluster::start(&shape.set("sink", "read_through", "['{cached}:*']").set_text("sink", "mode", mode));
     catch_up(&cluster);
@@ -367,7 +385,7 @@ fn a_renamed_row_waits_for_its_delete(database: &Database) {
         "CREATE TABLE @ (id integer PRIMARY KEY, parent integer REFERENCES @ ON DELETE CASCADE, note text);
         INSERT INTO @ VALUES (0, NULL, 'kept'), (1, 0, 'kept'), (2, 1, 'kept')",
     );
-    let maps = "'{@}a:<id> -> @(id, parent)', '{@}b:<id> -> public.@(id, parent)'";
+    let maps = "'{@}a:<id> -> @(id, parent) owned', '{@}b:<id> -> public.@(id, parent) owned'";
     let maps = TABLES.map(|table| maps.replace('@', table)).join(", ");
     let shape = alone(&database.address()).set("sink", "tables", format!("[{maps}]"));
     let cluster = Cluster::start(&shape.set("sink", "read_through", "['{cached}*']"));

@@ -216,9 +216,6 @@ fn notes(settings: &Settings) -> Vec<Note> {
     if !address.ip().is_loopback() && !settings.protection.authenticates_peers() {
         notes.push(Note::PeerDoorOpen { address });
     }
-    if settings.sink().is_some_and(|sink| sink.tables.iter().any(|map| !map.is_within(settings.read_through()))) {
-        notes.push(Note::TablesMapped);
-    }
     notes
 }
 

@@ -4,6 +4,7 @@
 //! transaction compares the catalogue after its writes, when it holds the locks that keep `ALTER TABLE` out. If a column or a
 //! trigger has changed, it is rolled back, and the next attempt installs them again.
 
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::sink::Rewrite;
 use tokio_postgres::Client;
 use tokio_postgres::types::Type;
@@ -35,6 +36,7 @@ pub(super) struct Installation {
     catalogue: Option<Catalogue>,
     is_committed: bool,
     others: OtherMaps,
+    version: FeatureVersion,
     /// The places of the maps that a full copy need not fill.
     filled: String,
 }
@@ -53,12 +55,24 @@ impl Installation {
             catalogue: None,
             is_committed: false,
             others: OtherMaps::Replace,
+            version: FeatureVersion::default(),
             filled: String::new(),
         }
     }
 
     pub(super) fn maps(&self) -> &[TableMap] {
         &self.maps
+    }
+
+    pub(super) fn is_committed(&self) -> bool {
+        self.is_committed
+    }
+
+    /// Has the triggers installed again if the cluster's feature version has risen.
+    pub(super) fn raise_version(&mut self, version: FeatureVersion) {
+        if version > self.version {
+            (self.version, self.is_committed, self.catalogue) = (version, false, None);
+        }
     }
 
     /// Takes the lock for [`Self::install`]. Waiting for it after a read of `quorate.keys` would deadlock with its holder's DDL.
@@ -73,7 +87,7 @@ impl Installation {
     pub(super) async fn install(&mut self, client: &Client, read_through: &mut ReadThrough) -> Result<(), Error> {
         if !self.is_committed {
             let columns = self.read_catalogue(client).await?.columns;
-            schema::install(client, &self.configured, self.others, read_through).await?;
+            schema::install(client, &self.configured, (self.others, self.version), read_through).await?;
             for (map, configured) in self.maps.iter_mut().zip(&self.configured) {
                 *map = tables::resolve(client, configured).await?;
             }

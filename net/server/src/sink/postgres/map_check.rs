@@ -14,6 +14,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
+use super::ownership::{NOT_OWNED, OwnedTables, Unowned};
 use super::read_through::ReadThrough;
 use super::tables::{self, Column, listed, literal, quoted, table_oid};
 use crate::config::table_map::TableMap;
@@ -89,6 +90,7 @@ struct Prober<'a> {
     columns: Vec<Column>,
     /// Whether all its keys are read-through.
     is_cached: bool,
+    unowned: Option<Unowned>,
 }
 
 impl MapCheck {
@@ -115,7 +117,8 @@ impl MapCheck {
                 continue;
             };
             let (columns, is_cached) = (tables::columns(client, map).await?, read_through.covers(map));
-            let prober = Prober { client, map: tables::resolve(client, map).await?, columns, is_cached };
+            let unowned = OwnedTables::read(client).await?.lacks(map, read_through);
+            let prober = Prober { client, map: tables::resolve(client, map).await?, columns, is_cached, unowned };
             let found = match prober.judge().await {
                 Ok(found) => found,
                 Err(error) => {
@@ -174,6 +177,9 @@ impl Prober<'_> {
         } else if facts.try_get("is_deferrable")? && !self.is_cached {
             verdict.refusal.get_or_insert(String::from("its key is DEFERRABLE, which ON CONFLICT does not support"));
         }
+        if verdict.refusal.is_none() && self.has_foreign_rows().await? {
+            verdict.refusal = Some(String::from(NOT_OWNED));
+        }
         if let Some(why) = &mut verdict.refusal {
             why.push_str(if self.is_cached { "; correct that, or list its keys in sink.read_only" } else { "" });
         } else {
@@ -185,6 +191,14 @@ impl Prober<'_> {
         }
         verdict.warnings.extend(name("unlogged")?.map(|table| format!("{table} {UNLOGGED}")));
         Ok(verdict)
+    }
+
+    async fn has_foreign_rows(&self) -> Result<bool, Error> {
+        let Some(Unowned { is_foreign, .. }) = &self.unowned else { return Ok(false) };
+        self.client.batch_execute(BEGIN).await?;
+        let found = self.client.query_typed_one(&format!("SELECT {is_foreign}"), &[]).await?;
+        self.client.batch_execute("COMMIT").await?;
+        found.try_get(0)
     }
 
     /// `required` says why an insert fails although it can be planned.

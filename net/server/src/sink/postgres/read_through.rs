@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::GroupId;
 use quorate_engine::machine::stored::{Stored, StoredValue};
@@ -18,8 +19,8 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 
 use super::cached_table::CachedTable;
-use super::schema::{FORMAT, READ_THROUGH_FORMAT};
-use super::{Error, Session, decode_hash, signed, text};
+use super::schema::{FORMAT, READ_THROUGH_FORMAT, Relations};
+use super::{Error, Session, decode_hash, expiry, signed, text};
 use crate::config::table_map::TableMap;
 use crate::io::clock;
 
@@ -51,8 +52,8 @@ pub(in crate::sink) struct CachedKeys {
     pub(in crate::sink) patterns: Vec<String>,
     /// The largest row that is loaded. A hash counts as its JSON text.
     pub(in crate::sink) bytes_max: usize,
-    /// Whether rows of `quorate.keys` have the deadlines of their keys.
-    pub(in crate::sink) expires_rows: bool,
+    /// Whether rows of `quorate.keys` have the deadlines of their keys; `None` leaves that to the database.
+    pub(in crate::sink) expires_rows: Option<bool>,
 }
 
 /// The read-through keys and their tables, as one connection has found them.
@@ -64,6 +65,7 @@ pub(super) struct ReadThrough {
     /// The patterns that had a complete full copy under earlier settings.
     old_patterns: Vec<String>,
     bytes_max: usize,
+    configured_expiry: Option<bool>,
     expires_rows: bool,
     regex: Option<String>,
     tables: Vec<CachedTable>,
@@ -93,7 +95,8 @@ impl ReadThrough {
             wanted: wanted.to_owned(),
             old_patterns: Vec::new(),
             bytes_max,
-            expires_rows,
+            configured_expiry: expires_rows,
+            expires_rows: expires_rows == Some(true),
             regex,
             tables: Vec::new(),
             locked_at: FlatMap::new(),
@@ -105,6 +108,27 @@ impl ReadThrough {
         self.tables.clear();
         for map in maps.iter().filter(|_| !self.patterns.is_empty()) {
             self.tables.push(CachedTable::describe(client, map).await?);
+        }
+        Ok(())
+    }
+
+    /// Learns whether rows expire, without changing the database.
+    pub(super) async fn read_expiry(&mut self, client: &Client, found: &Relations) -> Result<(), Error> {
+        if self.configured_expiry.is_none() {
+            self.expires_rows = expiry::read(client, found).await?;
+        }
+        Ok(())
+    }
+
+    /// Decides and records whether rows expire, in the transaction that installs the patterns.
+    pub(super) async fn install_expiry(
+        &mut self,
+        client: &Client,
+        found: &Relations,
+        version: FeatureVersion,
+    ) -> Result<(), Error> {
+        if !self.patterns.is_empty() {
+            self.expires_rows = expiry::install(client, found, self.configured_expiry, version).await?;
         }
         Ok(())
     }

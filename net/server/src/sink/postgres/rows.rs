@@ -22,6 +22,7 @@ use super::cached_table::CachedTable;
 use super::dependencies::{CASCADES, Dependencies, Keys, REPLACES, Scope};
 use super::installation::Installation;
 use super::obstacles::{Action, Obstacles};
+use super::ownership::NOT_OWNED_CODE;
 use super::read_through::{KEY_BYTES, NO_SLOT, ReadThrough};
 use super::set_aside::SetAside;
 use super::tables;
@@ -599,6 +600,7 @@ pub(super) fn is_transient(error: &Error) -> bool {
         // RAISE can use any code. Row-level security and the parsers of some types, such as tsvector, use class 42.
         let is_about_row = matches!(error.routine(), Some("exec_stmt_raise" | "ExecWithCheckOptions"))
             || *error.code() == SqlState::SYNTAX_ERROR;
-        !is_about_row && PREFIXES.iter().any(|prefix| error.code().code().starts_with(prefix))
+        let code = error.code().code();
+        code == NOT_OWNED_CODE || (!is_about_row && PREFIXES.iter().any(|prefix| code.starts_with(prefix)))
     })
 }

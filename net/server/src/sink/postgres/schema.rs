@@ -3,12 +3,15 @@
 //! `IF NOT EXISTS` takes locks and checks privileges even when the object exists. The catalogue is read first, so a
 //! reconnect runs no DDL.
 
+use quorate_engine::feature::FeatureVersion;
 use tokio_postgres::Client;
 
 use crate::config::table_map::TableMap;
 
 use super::cached_table::FUNCTIONS;
+use super::ownership::OwnedTables;
 use super::read_through::{ReadThrough, patterns_table};
+use super::tables::Form;
 use super::{Error, tables, write_sets};
 
 /// The layout that this release reads and writes. A schema without `quorate.format` has format 1.
@@ -125,10 +128,11 @@ pub(super) async fn prepare_claims(client: &Client, read_through: &ReadThrough) 
 pub(super) async fn install(
     client: &Client,
     maps: &[TableMap],
-    others: tables::OtherMaps,
-    read_through: &ReadThrough,
+    (others, version): (tables::OtherMaps, FeatureVersion),
+    read_through: &mut ReadThrough,
 ) -> Result<(), Error> {
     let found = check(client, read_through).await?;
+    read_through.install_expiry(client, &found, version).await?;
     let patterns = format!("{}; {FUNCTIONS}", patterns_table());
     let objects = [("read_through", patterns.as_str()), ("write_sets", write_sets::CREATE)];
     for (_, create) in objects.iter().filter(|(name, _)| read_through.regex().is_some() && !found.has(name)) {
@@ -137,7 +141,10 @@ pub(super) async fn install(
     if client.query_typed_opt(LACKS_IDENTITY, &[]).await?.is_some() {
         client.batch_execute(ADD_IDENTITY).await?;
     }
-    tables::set_up(client, maps, others).await?;
+    let owned = OwnedTables::install(client, maps, read_through).await?;
+    let unowned = maps.iter().map(|map| owned.lacks(map, read_through));
+    let forms: Vec<Form> = unowned.map(|unowned| Form { unowned, version }).collect();
+    tables::set_up(client, maps, &forms, others).await?;
     if found.has("filled_maps") {
         client.batch_execute("DELETE FROM quorate.filled_maps WHERE map NOT IN (SELECT map FROM quorate.maps)").await?;
     } else if !maps.is_empty() {

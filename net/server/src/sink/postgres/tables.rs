@@ -6,10 +6,12 @@
 //! The old row of `quorate.keys` tells which columns have changed. Only those are written if the setting `quorate.filled` lists the
 //! place of the map, or is `all`. Otherwise every column is: for a new map, for `SINK OVERWRITE`, and for the nodes of earlier releases.
 
+use quorate_engine::feature::FeatureVersion;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
+use super::ownership::{NOT_OWNED, NOT_OWNED_CODE, Unowned};
 use crate::config::table_map::{Piece, TableMap};
 
 /// Returns the SQL for the OID of a table's name, or NULL. `to_regclass` alone fails if the role may not use the schema.
@@ -77,10 +79,23 @@ pub(super) enum OtherMaps {
     Keep,
 }
 
-/// Installs the triggers. Runs no DDL if they are current.
+/// What the triggers of a map depend on, besides its table.
+#[derive(Debug)]
+pub(super) struct Form {
+    pub(super) unowned: Option<Unowned>,
+    /// A node replaces a function that differs from its own, so all releases of a cluster must build the same.
+    pub(super) version: FeatureVersion,
+}
+
+/// Installs the triggers, each map in its form. Runs no DDL if they are current.
 ///
 /// Nodes of earlier releases work with these functions. When they connect they may install their own, which work with these triggers.
-pub(super) async fn set_up(client: &Client, maps: &[TableMap], others: OtherMaps) -> Result<(), super::Error> {
+pub(super) async fn set_up(
+    client: &Client,
+    maps: &[TableMap],
+    forms: &[Form],
+    others: OtherMaps,
+) -> Result<(), super::Error> {
     let known = client.query_typed("SELECT map FROM quorate.maps ORDER BY place", &[]).await?;
     let known = known.iter().map(|row| row.try_get(0)).collect::<Result<Vec<String>, _>>()?;
     let wanted: Vec<String> = maps.iter().map(ToString::to_string).collect();
@@ -96,8 +111,8 @@ pub(super) async fn set_up(client: &Client, maps: &[TableMap], others: OtherMaps
         let insert = "INSERT INTO quorate.maps SELECT place - 1, map FROM unnest($1) WITH ORDINALITY AS m(map, place)";
         client.execute_typed(insert, &[(&wanted, Type::TEXT_ARRAY)]).await?;
     }
-    for (place, map) in maps.iter().enumerate() {
-        install(client, &resolve(client, map).await?, place).await?;
+    for (place, (map, form)) in maps.iter().zip(forms).enumerate() {
+        install(client, &resolve(client, map).await?, place, form).await?;
     }
     Ok(())
 }
@@ -130,10 +145,10 @@ pub(super) async fn columns(client: &Client, map: &TableMap) -> Result<Vec<Colum
     Ok(columns.collect())
 }
 
-async fn install(client: &Client, map: &TableMap, place: usize) -> Result<(), super::Error> {
+async fn install(client: &Client, map: &TableMap, place: usize, form: &Form) -> Result<(), super::Error> {
     let columns = columns(client, map).await?;
     let (upsert, delete) = (format!("quorate.map_{place}()"), format!("quorate.map_{place}_delete()"));
-    for (function, mut body) in [(&upsert, put_body(map, &columns, place)), (&delete, delete_body(map))] {
+    for (function, mut body) in [(&upsert, put_body(map, &columns, place, form)), (&delete, delete_body(map, form))] {
         let installed = client.query_typed_opt(SOURCE, &[(function, Type::TEXT)]).await?;
         let installed = installed.as_ref().map(|row| row.get::<_, &str>(0));
         let needs_check = *function == upsert && installed.is_none_or(|body| body.starts_with(UNCHECKED));
@@ -186,7 +201,7 @@ async fn try_check_key(client: &Client, map: &TableMap) -> Result<bool, super::E
 }
 
 /// Returns the trigger body that upserts rows, and refuses those that the table cannot represent.
-fn put_body(map: &TableMap, columns: &[Column], place: usize) -> String {
+fn put_body(map: &TableMap, columns: &[Column], place: usize, form: &Form) -> String {
     let unstorable = match columns {
         [] | [Column { is_binary: true, .. }] => "",
         [_] => "WHEN came.bytes IS NOT NULL THEN 'the value is not UTF-8 or contains NUL; map it to a bytea column'",
@@ -196,20 +211,25 @@ fn put_body(map: &TableMap, columns: &[Column], place: usize) -> String {
         format!(" WHEN coalesce(came.fields ? {}, true) THEN {}", literal(&column.name), literal(GENERATED))
     });
     let unstorable = format!("{unstorable}{}", generated.collect::<String>());
-    let (put, put_changed) = (put(map, columns, "came"), put_changed(map, columns));
+    let (put, put_changed) = (put(map, columns, "came"), put_changed(map, columns, form.version));
     let (table, key, pattern) = (table(map), row(map, "came", std::iter::empty()), pattern(map));
     // Numbers in new keys must survive a round trip. Other types have spellings that are as usual as the printed one.
     let is_respelled = key_parts(map, "came").map(|(name, part)| {
         format!("jsonb_typeof(to_jsonb(made.{0})) = 'number' AND made.{0}::text COLLATE \"C\" <> {part}", quoted(name))
     });
     let (is_respelled, is_alias) = (is_respelled.collect::<Vec<_>>().join(" OR "), is_alias(map, "came"));
+    let require_owner =
+        form.unowned.as_ref().map_or_else(String::new, |Unowned { is_owned, is_foreign, record, .. }| {
+            let refuse = format!("RAISE USING ERRCODE = '{NOT_OWNED_CODE}', MESSAGE = {}", literal(NOT_OWNED));
+            format!(" IF {is_foreign} THEN {refuse}; ELSIF NOT {is_owned} THEN {record}; END IF;")
+        });
     // The variables' names cannot be those of mapped columns. The check names the table so that it is planned
     // again when that is altered.
     format!(
         r#"DECLARE "first fault" text; "same columns" record;
             "is whole" boolean := NOT ARRAY['all', '{place}']
                 && string_to_array(coalesce(current_setting('quorate.filled', true), ''), ',');
-        BEGIN IF NOT EXISTS (SELECT FROM came WHERE came.key ~ {pattern}) THEN RETURN NULL; END IF;
+        BEGIN IF NOT EXISTS (SELECT FROM came WHERE came.key ~ {pattern}) THEN RETURN NULL; END IF;{require_owner}
         SELECT min(CASE {unstorable} WHEN (TG_OP = 'INSERT' AND ({is_respelled})) OR {is_alias}
             THEN 'the key changes when cast to its column; spell it as PostgreSQL prints it, such as 7 for 007' END)
             INTO "first fault" FROM came, LATERAL {key} AS made
@@ -221,7 +241,7 @@ fn put_body(map: &TableMap, columns: &[Column], place: usize) -> String {
 }
 
 /// Returns the loop that runs one upsert for each set of changed columns. Naming another would fire its `UPDATE OF` triggers.
-fn put_changed(map: &TableMap, columns: &[Column]) -> String {
+fn put_changed(map: &TableMap, columns: &[Column], version: FeatureVersion) -> String {
     let assignments = columns.iter().filter(|column| !column.is_generated).map(|column| {
         let cell = |row: &str| format!("({row}.fields->>{}, {row}.value, {row}.bytes)", literal(&column.name));
         format!(
@@ -239,14 +259,49 @@ fn put_changed(map: &TableMap, columns: &[Column]) -> String {
             array_to_string(ARRAY[{assignments}]::text[], ', ') AS assignments
         WHERE came.key ~ {pattern} AND (assignments <> '' OR went.key IS NULL) GROUP BY 1 ORDER BY 1"
     ));
-    let upsert = literal(&upsert(map, columns, "came WHERE key = ANY($1)"));
+    let execute = |source: &str| {
+        format!(
+            r#"EXECUTE {} || coalesce(' UPDATE SET ' || nullif("same columns".assignments, ''), ' NOTHING')
+                USING "same columns".keys"#,
+            literal(&upsert(map, columns, source))
+        )
+    };
+    let mut statement = execute("came WHERE key = ANY($1)");
+    if columns.len() > 1 && version >= FeatureVersion::V7 {
+        statement = format!(
+            r#"BEGIN {statement}; EXCEPTION WHEN data_exception OR check_violation OR not_null_violation THEN
+                {}, "same columns".assignments; END"#,
+            execute(&with_stored_fields(map, columns))
+        );
+    }
     format!(
         r#"FOR "same columns" IN
             EXECUTE CASE TG_OP WHEN 'INSERT' THEN 'WITH went AS (TABLE came LIMIT 0) ' ELSE '' END || {changes}
         LOOP
-            EXECUTE {upsert} || coalesce(' UPDATE SET ' || nullif("same columns".assignments, ''), ' NOTHING')
-                USING "same columns".keys;
+            {statement};
         END LOOP;"#
+    )
+}
+
+/// Returns the rows of the keys `$1`, in which the fields that the assignments `$2` do not write are those of the table.
+///
+/// An upsert converts and checks every column. After a migration, a key may hold a value that its column no longer takes.
+fn with_stored_fields(map: &TableMap, columns: &[Column]) -> String {
+    let own = || columns.iter().filter(|column| !column.is_generated);
+    let stored = own().map(|column| {
+        let (name, is_written) = (literal(&column.name), literal(&assignment(column)));
+        format!("({name}, held.{}::text, strpos($2, {is_written}) > 0)", quoted(&column.name))
+    });
+    let stored: Vec<String> = stored.chain([String::from("(NULL::text, NULL::text, true)")]).collect();
+    let is_it: Vec<String> = map.key_columns().map(|name| format!("held.{0} = made.{0}", quoted(name))).collect();
+    format!(
+        "(SELECT key, value, bytes, fields || coalesce((SELECT jsonb_object_agg(cell.name, cell.stored)
+            FROM {} AS held, {} AS made, LATERAL (VALUES {}) AS cell(name, stored, is_written)
+            WHERE {} AND NOT cell.is_written), '{{}}') AS fields FROM came WHERE key = ANY($1) OFFSET 0) AS came",
+        table(map),
+        row(map, "came", std::iter::empty()),
+        stored.join(", "),
+        is_it.join(" AND ")
     )
 }
 
@@ -320,12 +375,13 @@ pub(super) fn sources_as<'a>(
 /// Returns the trigger body that deletes a row. A key that predates the map may not fit the columns; it has no row.
 ///
 /// A trigger of the table may keep the row, to mark it as deleted. Row security may not.
-fn delete_body(map: &TableMap) -> String {
+fn delete_body(map: &TableMap, form: &Form) -> String {
+    let or_unowned = form.unowned.as_ref().map_or_else(String::new, |it| format!(" OR NOT {}", it.is_owned));
     let (table, row, pattern) = (table(map), row(map, "old", std::iter::empty()), pattern(map));
     let is_it = map.key_columns().map(|name| format!("held.{0} = made.{0}", quoted(name)));
     let is_it = is_it.chain([format!("NOT {}", is_alias(map, "old"))]).collect::<Vec<_>>().join(" AND ");
     format!(
-        "BEGIN IF old.key !~ {pattern} THEN RETURN NULL; END IF;
+        "BEGIN IF old.key !~ {pattern}{or_unowned} THEN RETURN NULL; END IF;
         BEGIN PERFORM FROM {table} AS held, {row} AS made WHERE {is_it};
             EXCEPTION WHEN data_exception OR check_violation THEN RETURN NULL; END;
         IF NOT FOUND THEN RETURN NULL; END IF;
