@@ -128,9 +128,9 @@ impl Publisher {
         }
     }
 
-    /// Makes the next flush look for a delayed request, if one is still expected.
+    /// Makes the next flush look for a delayed request, if one is still expected, and for repeats.
     pub(super) fn end_watch(&mut self) {
-        if self.is_watching() {
+        if self.is_watching() || self.queues.iter().any(|queue| !queue.uncommitted.is_empty()) {
             self.checked_at = None;
         }
     }
@@ -148,6 +148,7 @@ impl Publisher {
             if self.checked_at.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL) {
                 self.check_layout(&topic).await?;
                 self.check_offsets(&topic).await?;
+                self.report_repeats(&topic).await?;
                 self.checked_at = Some(Instant::now());
             }
             let producer = match &mut self.producer {
@@ -198,9 +199,7 @@ impl Publisher {
                 return Err(BrokerError::Fatal(RECREATED.to_owned()));
             }
             let (unexplained, holes) = (queue.doubt_from.unwrap_or(queue.end), &queue.holes);
-            let is_own = |it: &ConsumerRecord| {
-                key_of(it).starts_with(&self.prefix) || key_of(it).starts_with(KEY_PREFIX.as_bytes())
-            };
+            let is_own = |record: &ConsumerRecord| is_exported_under(&self.prefix, record);
             let has_news = unexplained < listed.end || !holes.is_empty();
             let mut is_due = has_news && self.can_read && (is_watching || queue.doubt_from.is_some());
             let recent = holes.first().map_or(unexplained, |hole| hole.start).max(listed.start)..listed.end;
@@ -230,10 +229,38 @@ impl Publisher {
                     }
                 }
             }
+            queue.may_hide_records |= queue.doubt_from.is_some_and(|from| from != u64::MAX);
             (queue.end, queue.doubt_from, queue.holes) = (listed.end, None, Vec::new());
         }
         Ok(())
     }
+
+    /// Warns of records of an earlier attempt that no check could see, because Kafka shows only what it has committed.
+    async fn report_repeats(&mut self, topic: &Topic) -> Result<(), BrokerError> {
+        for queue in self.queues.iter_mut().filter(|queue| !queue.uncommitted.is_empty()) {
+            let Range { start, end } = queue.uncommitted;
+            let is_hidden = |record: &ConsumerRecord| {
+                record.offset.cast_unsigned() < end && is_exported_under(&self.prefix, record)
+            };
+            // A run that cannot read has warned of repeats already.
+            if self.can_read
+                && topic.read(queue.partition, start..end).await?.ok().is_none_or(|read| read.iter().any(is_hidden))
+            {
+                warn([format!(
+                    "the changes at offsets {start} to {} of Kafka partition {} may be repeated behind them, because Kafka had \
+                     not committed them when the export resumed; check the topic's replicas",
+                    end - 1,
+                    queue.partition
+                )]);
+            }
+            queue.uncommitted = 0..0;
+        }
+        Ok(())
+    }
+}
+
+fn is_exported_under(prefix: &[u8], record: &ConsumerRecord) -> bool {
+    key_of(record).starts_with(prefix) || key_of(record).starts_with(KEY_PREFIX.as_bytes())
 }
 
 fn end_of(records: &[ConsumerRecord]) -> u64 {
@@ -292,6 +319,10 @@ struct Queue {
     doubt_from: Option<u64>,
     /// The offsets that acknowledgements have skipped since the last check, ascending.
     holes: Vec<Range<u64>>,
+    /// Whether a check has resolved a doubt since the last acknowledgement. It saw only the records that Kafka had committed.
+    may_hide_records: bool,
+    /// The offsets that the first acknowledgement after such a check has skipped, until they are reported.
+    uncommitted: Range<u64>,
     /// Where the records begin that a delayed request of the last run can repeat.
     watched_from: u64,
     tail: Tail,
@@ -310,6 +341,8 @@ impl Queue {
             end,
             doubt_from: Some(start),
             holes: Vec::new(),
+            may_hide_records: false,
+            uncommitted: 0..0,
             watched_from: start,
             tail: Tail::default(),
             oversized: 0,
@@ -360,6 +393,9 @@ impl Queue {
                     let offset = u64::try_from(offset).unwrap_or(self.end);
                     if offset < self.end {
                         return Err(BrokerError::Fatal(RECREATED.to_owned()));
+                    }
+                    if std::mem::take(&mut self.may_hide_records) {
+                        self.uncommitted = self.end..offset;
                     }
                     self.holes.extend((offset > self.end).then_some(self.end..offset));
                     self.end = offset + 1;

@@ -212,6 +212,33 @@ fn an_end_that_is_listed_within_the_last_batch_is_no_truncation() {
 }
 
 #[test]
+fn a_change_that_kafka_had_not_committed_at_the_restart_is_repeated_with_a_warning() {
+    let kafka = Fixture::start(1, 1);
+    kafka.write("1");
+    let export = kafka.export(&[]);
+    kafka.wait_for_last("1");
+    export.stop().exits(0, &[]);
+    kafka.brokers.on_once(ApiKey::Produce, |_| Control::ApplyThen(Box::new(Control::Silence)));
+    let killed = kafka.export(&[]);
+    kafka.write("2");
+    kafka.wait_for_last("2");
+    drop(killed);
+
+    // The high watermark stays below the second change until the next run has checked the partition.
+    let list_end = |end| kafka.brokers.with_state(|state| state.partition_mut(TOPIC, 0).unwrap().next_offset = end);
+    list_end(1);
+    kafka.brokers.on(ApiKey::Produce, |_| Control::Error(ErrorCode::NotEnoughReplicas));
+    let export = kafka.export(&[]);
+    until("it has passed its check", || (kafka.count(ApiKey::InitProducerId) == 3).then_some(()));
+    list_end(2);
+    kafka.brokers.clear_hooks();
+    kafka.write("3");
+    kafka.wait_for_last("3");
+    export.stop().exits(0, &["offsets 1 to 1 of Kafka partition 0 may be repeated"]);
+    assert_eq!(kafka.values(), ["1", "2", "2", "3"]);
+}
+
+#[test]
 fn export_needs_neither_idempotence_nor_the_right_to_read() {
     let kafka = Fixture::start(1, 1);
     kafka.brokers.on(ApiKey::InitProducerId, |_| Control::Error(ErrorCode::ClusterAuthorizationFailed));
