@@ -258,3 +258,19 @@ fn a_stream_has_an_identity_unless_its_first_log_entry_is_older() {
         assert_eq!(reply[6], mark_bytes, "{version}");
     }
 }
+
+#[test]
+fn a_follower_gets_as_many_entries_as_fit_in_half_a_reply() {
+    let batch_len = |answer_bytes_max| {
+        let mut cluster = start(FeatureVersion::LATEST, answer_bytes_max);
+        for first in (1..=3_000).step_by(100) {
+            let lines: Vec<String> = (first..first + 100).map(|id| format!("xadd s {id} f value")).collect();
+            answer(&mut cluster, transaction(&Vec::from_iter(lines.iter().map(String::as_str))).command());
+        }
+        let reply = answer(&mut cluster, following::request(b"s", "0", b"", std::time::Duration::ZERO).command());
+        assert!(reply.len() <= answer_bytes_max / 2);
+        texts(&reply).iter().filter(|text| *text == "value").count()
+    };
+    assert_eq!(batch_len(32 << 20), 3_000);
+    assert!((100..3_000).contains(&batch_len(64 << 10)));
+}

@@ -15,7 +15,8 @@ use crate::blocking::RequestError;
 use crate::retry::{Repeat, is_transient};
 use crate::{Submission, now};
 
-const BATCH_LEN: u32 = 1000;
+/// As many events as a node returns at once. It also bounds their bytes.
+const BATCH_LEN: u32 = u32::MAX;
 /// A read waits for this fraction of the timeout, which is well within one attempt.
 const BLOCK_SHARE: u32 = 8;
 /// No group, so that a waiting read is not ordered with any command.

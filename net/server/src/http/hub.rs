@@ -26,7 +26,8 @@ pub(super) const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// Readers are woken at least this often, to check their rights and send keep-alives.
 const TICK: Duration = Duration::from_secs(1);
 const BLOCK: Duration = Duration::from_secs(1);
-const SHARED_COUNT: usize = 512;
+/// The most that the feed returns at once.
+const SHARED_COUNT: usize = 4096;
 const CATCH_UP_COUNT: usize = 128;
 const CATCH_UP_COUNT_MAX: usize = 4096;
 /// After a page of more bytes, a reader asks for only [`CATCH_UP_COUNT`] events. A page that was capped has more.
@@ -70,6 +71,8 @@ pub(super) struct Page {
 #[derive(Default)]
 pub(super) struct PageSize {
     has_large_events: bool,
+    /// Twice the events of the last page, if that was small. A reader must take more at a time than is written meanwhile.
+    doubled_count: usize,
 }
 
 impl Hub {
@@ -118,7 +121,11 @@ impl Hub {
         let is_capped = count > CATCH_UP_COUNT;
         let options = Options { prefix: prefix.to_vec(), count, is_capped, ..Options::default() };
         let page = self.read(start.clone(), options).await?;
-        size.record(page.events.iter().map(|event| event.line.len()).sum());
+        let page_bytes = page.events.iter().map(|event| event.line.len()).sum();
+        size.record(page_bytes);
+        // Readers that stall with larger pages must leave memory for the others.
+        let has_room = self.catch_up_bytes.available_permits() > CATCH_UP_BYTES_MAX / 2;
+        size.grow_from(if has_room && page_bytes <= LARGE_PAGE_BYTES / 2 { page.events.len() } else { 0 });
         Ok(page)
     }
 
@@ -221,11 +228,15 @@ impl Hub {
 }
 
 impl PageSize {
-    /// Every read visits all groups, so it asks for about one event for each.
+    /// Every read visits all groups, so it asks for at least about one event for each.
     fn count(&self, start: &Start) -> usize {
         let count_max = if self.has_large_events { CATCH_UP_COUNT } else { CATCH_UP_COUNT_MAX };
         let groups = if let Start::At(cursor) = start { cursor.group_count() } else { 0 };
-        groups.clamp(CATCH_UP_COUNT, count_max)
+        groups.max(self.doubled_count).clamp(CATCH_UP_COUNT, count_max)
+    }
+
+    fn grow_from(&mut self, event_count: usize) {
+        self.doubled_count = 2 * event_count;
     }
 
     /// Enlarges no page after a large one: most of what the groups send for it would be dropped.
@@ -252,6 +263,17 @@ mod tests {
     use quorate_engine::ids::GroupId;
 
     use super::*;
+
+    #[test]
+    fn a_long_backlog_takes_few_pages() {
+        let (mut size, mut counts) = (PageSize::default(), Vec::new());
+        for _ in 0..7 {
+            let count = size.count(&Start::Oldest);
+            size.grow_from(count);
+            counts.push(count);
+        }
+        assert_eq!(counts, [128, 256, 512, 1024, 2048, 4096, 4096]);
+    }
 
     #[test]
     fn pages_grow_with_the_cursor_until_one_is_too_large() {

@@ -13,12 +13,13 @@
 //! unknown), and then each entry as in `XRANGE`.
 //!
 //! # Bounds
-//! An answer has at most `BATCH_LEN` entries. If they are several, they take at most `BATCH_BYTES` in the stream.
+//! The entries of an answer, if they are several, take at most `BATCH_BYTES` and half of the limit of a reply. Their number has no
+//! bound of its own: a read waits for a commit, so a reader that takes less than one commit adds never catches up.
 
 use core::time::Duration;
 
 use super::args::{Args, SYNTAX};
-use super::room::PopLimit;
+use super::room;
 use super::spec::Spec;
 use super::streams::records::{Counters, Stream};
 use super::streams::{KIND, StreamId};
@@ -40,8 +41,7 @@ pub(super) const SPEC: Spec = {
     spec
 };
 const NAME: &str = "xread-following";
-const BATCH_LEN: usize = 512;
-const BATCH_BYTES: usize = 64 << 10;
+const BATCH_BYTES: usize = 2 << 20;
 const REPLACED: &str = "ERR the stream was deleted or replaced, or has never reached this id; follow it from 0-0";
 
 /// Builds a read of the entries after an id. If there is nothing to tell, it blocks for up to `wait`.
@@ -75,7 +75,8 @@ pub(super) fn read_from(stream: Collection<'_>, request: &Command<'_>, answer: &
     let position = Position::of(stream, request)?;
     let stream = position.stream;
     let unread = || stream.records.range(stream.entries_after(position.after));
-    let len = PopLimit::bytes(BATCH_BYTES).count(unread().take(BATCH_LEN).map(|(_, value)| value.len()));
+    let sizes = unread().map(|(_, value)| stream.reply_bytes(value));
+    let len = room::share([sizes], BATCH_BYTES.min(answer.room_bytes() / 2))[0];
     let last = unread().take(len).last().map(|(_, value)| value).or_else(|| stream.entry(position.after));
     let mark = [(position.passed + len) as u64, last.map_or(0, digest_of)].into_iter().chain(stream.identity());
     answer.array(2 + len);

@@ -5,6 +5,7 @@
 
 use std::time::Instant;
 
+use quorate_engine::changes::COUNT_MAX;
 use quorate_engine::slots::SLOT_COUNT;
 
 use super::source::{Change, REFRESH_EVERY, Session, Source, fields, gap, text};
@@ -56,7 +57,8 @@ impl Source for Feed {
             session.nodes.refresh()?;
             self.refreshed_at = Instant::now();
         }
-        let mut request = vec!["FEED.READ", self.cursor.as_str(), "RAW", "BLOCK", "200"];
+        let count = COUNT_MAX.to_string();
+        let mut request = vec!["FEED.READ", self.cursor.as_str(), "RAW", "COUNT", count.as_str(), "BLOCK", "200"];
         request.extend(self.prefix.iter().flat_map(|prefix| ["PREFIX", prefix]));
         let request: Vec<&[u8]> = request.into_iter().map(str::as_bytes).collect();
         let reply = session.nodes.ask_any(|asker| asker.ask(&request))?;

@@ -173,7 +173,7 @@ fn a_stream_entry_has_the_id_that_xadd_answered_in_either_shape() {
     assert_eq!(records[0], released);
 
     // This entry takes several pages of the feed, and repeats a name.
-    let wide = resp.ask_line(&format!("XADD fills *{}", " f v".repeat(2_500))).text();
+    let wide = resp.ask_line(&format!("XADD fills *{}", " f v".repeat(5_000))).text();
     resp.send_bytes(b"*5\r\n$4\r\nXADD\r\n$5\r\nfills\r\n$1\r\n*\r\n$1\r\nf\r\n$1\r\n\xff\r\n");
     ids.extend([wide, resp.receive().text()]);
     let exporter = export(&cluster, &whole.url(), &["--whole-entries", "--name", "whole"]);
@@ -184,7 +184,7 @@ fn a_stream_entry_has_the_id_that_xadd_answered_in_either_shape() {
         records[0],
         json!({"event": "xadd", "group": group, "id": last_id, "key": "fills", "entry": "5-0", "fields": fields})
     );
-    assert_eq!(records[11]["fields"], json!(["f", "v"].repeat(2_500)));
+    assert_eq!(records[11]["fields"], json!(["f", "v"].repeat(5_000)));
     assert_eq!(records[12]["fields_base64"], json!(["Zg==", "/w=="]));
     exporter.stop().exits(0, &["changes exported: 13,"]);
 }
