@@ -1,27 +1,37 @@
 //! The cluster endpoint that a subcommand connects to, as given on the command line.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use clap::Args;
 
 use super::login::Login;
 use super::resp_client::{AskError, Asker};
+use super::secrets::may_hold_password;
 use crate::client::Security;
 
 /// Which node to ask.
 #[derive(Debug, Args)]
 pub struct Door {
-    /// RESP address of any node in the cluster
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7400")]
-    connect: String,
+    /// RESP addresses of nodes in the cluster, tried in turn
+    #[arg(long, value_name = "HOST:PORT[,..]", value_delimiter = ',', default_value = "127.0.0.1:7400")]
+    connect: Vec<String>,
+    /// The index of the address that has answered last. It guards no other memory, so every access is relaxed.
+    #[arg(skip)]
+    answered: AtomicUsize,
     #[command(flatten)]
     login: Login,
 }
 
 impl Door {
-    /// Returns the address.
+    /// Returns the address that has answered last, or else the first.
     #[must_use]
     pub fn address(&self) -> &str {
+        &self.connect[self.answered.load(Ordering::Relaxed)]
+    }
+
+    /// Returns all addresses that were given.
+    pub(super) fn addresses(&self) -> &[String] {
         &self.connect
     }
 
@@ -39,12 +49,31 @@ impl Door {
         self.open_for(TIMEOUT)
     }
 
-    /// Connects for questions whose answers may take so long.
+    /// Connects to the first node that answers, from [`Door::address`] on, for questions whose answers may take so long.
     ///
     /// # Errors
     /// See [`AskError`].
     pub fn open_for(&self, timeout: Duration) -> Result<Asker, AskError> {
-        self.open_at(&self.connect, timeout)
+        // A comma in a password splits it, and an error would quote the first part.
+        if self.connect.iter().any(|address| may_hold_password(address)) {
+            return Err(AskError::Url);
+        } else if let [address] = &self.connect[..] {
+            return self.open_at(address, timeout);
+        }
+        let (first, count) = (self.answered.load(Ordering::Relaxed), self.connect.len());
+        let mut errors = Vec::new();
+        for index in (first..count).chain(0..first) {
+            match self.open_at(&self.connect[index], timeout) {
+                Ok(asker) => {
+                    self.answered.store(index, Ordering::Relaxed);
+                    return Ok(asker);
+                }
+                Err(error) => errors.push(error),
+            }
+        }
+        // A wrong password matters more than a node that is down.
+        let refusal = errors.iter().position(|error| matches!(error, AskError::Refused { .. }));
+        Err(errors.swap_remove(refusal.unwrap_or(0)))
     }
 
     pub(super) fn security(&self) -> Security {

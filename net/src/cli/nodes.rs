@@ -30,7 +30,8 @@ pub(super) struct Node<'a> {
 impl<'a> Nodes<'a> {
     /// Learns the nodes from the one that `endpoint` names.
     pub(super) fn open(endpoint: &'a Door, timeout: Duration) -> Result<Self, AskError> {
-        let mut first = Node::new(endpoint.address(), endpoint, timeout);
+        let asker = Some(endpoint.open_for(timeout)?);
+        let mut first = Node { asker, ..Node::new(endpoint.address(), endpoint, timeout) };
         let report = first.ask(ask_node)?;
         let mut nodes = Self { by_id: [(report.node, first)].into(), turn: 0, endpoint, timeout };
         nodes.follow(&report);

@@ -34,6 +34,8 @@ pub struct Asker {
     stream: BufReader<Stream>,
     /// Questions that were not sent yet.
     output: Vec<u8>,
+    /// The last line that was read, without its end.
+    line: Vec<u8>,
     bulk_bytes_max: usize,
 }
 
@@ -181,7 +183,8 @@ impl Asker {
                     let stream = stream.map_err(|error| AskError::Tls { address: address.to_owned(), error })?;
                     let stream = BufReader::with_capacity(BUFFER_BYTES, stream);
                     let (address, bulk_bytes_max) = (address.to_owned(), BULK_BYTES_MAX);
-                    let mut asker = Self { address, timeout, stream, output: Vec::new(), bulk_bytes_max };
+                    let mut asker =
+                        Self { address, timeout, stream, output: Vec::new(), line: Vec::new(), bulk_bytes_max };
                     if let Some(user) = security.user() {
                         asker.ask(&[b"AUTH", user.as_bytes(), password.unwrap_or_default().as_bytes()])?;
                     } else if let Some(password) = password {
@@ -212,6 +215,11 @@ impl Asker {
     /// [`AskError::Refused`] if the reply is an error; after any other the connection is of no more use.
     pub fn ask(&mut self, question: &[&[u8]]) -> Result<Reply, AskError> {
         self.push(question);
+        self.receive_accepted()
+    }
+
+    /// As [`Asker::receive`], but an error of the command is [`AskError::Refused`].
+    pub(super) fn receive_accepted(&mut self) -> Result<Reply, AskError> {
         match self.receive()? {
             Reply::Error(text) => Err(AskError::Refused { address: self.address.clone(), text }),
             reply => Ok(reply),
@@ -254,9 +262,9 @@ impl Asker {
     }
 
     fn read_reply(&mut self, depth: usize) -> Result<Reply, AskError> {
-        let line = self.read_line()?;
+        self.read_line()?;
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        match Head::decode(line.as_bytes()) {
+        match Head::decode(&self.line) {
             Some(Head::Word(word)) => Ok(Reply::Word(text(word))),
             Some(Head::Error(error)) => Ok(Reply::Error(text(untranslated(error)))),
             Some(Head::Int(number)) => Ok(Reply::Int(number)),
@@ -265,19 +273,22 @@ impl Asker {
             Some(Head::Array(count)) if count <= ITEMS_MAX && depth < DEPTH_MAX => {
                 (0..count).map(|_| self.read_reply(depth + 1)).collect::<Result<_, _>>().map(Reply::Array)
             }
-            _ => Err(self.not_resp(&line)),
+            _ => Err(self.not_resp(&String::from_utf8_lossy(&self.line))),
         }
     }
 
-    fn read_line(&mut self) -> Result<String, AskError> {
-        let mut line = Vec::new();
-        let read = (&mut self.stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
+    fn read_line(&mut self) -> Result<(), AskError> {
+        self.line.clear();
+        let read = (&mut self.stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut self.line);
         let count = read.map_err(|error| self.failure(error))?;
         if count == 0 {
             return Err(self.failure(ErrorKind::UnexpectedEof.into()));
         }
-        let text = line.strip_suffix(b"\r\n").map(|text| String::from_utf8_lossy(text).into_owned());
-        text.ok_or_else(|| self.not_resp(&String::from_utf8_lossy(&line)))
+        if !self.line.ends_with(b"\r\n") {
+            return Err(self.not_resp(&String::from_utf8_lossy(&self.line)));
+        }
+        self.line.truncate(self.line.len() - 2);
+        Ok(())
     }
 
     fn read_bulk(&mut self, length: usize) -> Result<Reply, AskError> {

@@ -48,6 +48,10 @@ enum Outcome {
 }
 
 pub(in crate::cli) fn run(Arguments { cluster, timeout, endpoint }: &Arguments) -> Result<Exit, Failure> {
+    if !cluster && endpoint.addresses().len() > 1 {
+        let error = anyhow!("--connect names several nodes; name the one to stop, or add --cluster");
+        return Err(Failure::new(Exit::Usage, error));
+    }
     let report = endpoint.open_for(ANSWER_WITHIN).and_then(|mut asker| ask_node(&mut asker)).map_err(failure)?;
     let others = report.nodes.iter().filter(|node| *cluster && node.id != report.node);
     let (mut ready, mut unknown) = (Vec::new(), Vec::new());

@@ -162,6 +162,8 @@ fn repeat_restore_warning(endpoint: &Door) {
 
 impl Survey {
     fn take(endpoint: &Door, action: Action) -> Result<Self, Failure> {
+        // This finds the address that answers.
+        endpoint.open_for(ANSWER_WITHIN).map_err(failure)?;
         let (report, progress) = poll(endpoint.address(), endpoint, action, None).map_err(failure)?;
         let mut nodes = FlatMap::from([(report.node, Ok(progress))]);
         let mut reports = BTreeMap::new();
