@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //! A1. The ids in an archive are consecutive.
-//! A2. The stream is trimmed only below [`Archiver::durable`]. So it keeps the last archived entry, which shows if it is replaced.
+//! A2. The stream is trimmed only below [`SegmentWriter::durable`]. So it keeps the last archived entry, which shows if it is replaced.
 //!
 //! # Format
 //! A batch has the format, the stream's key and the first id, and then each entry as a list of names and values, all in `postcard`.
@@ -15,13 +15,11 @@ use std::io;
 
 use serde_bytes::Bytes;
 
-use super::wal::files::{Disk, End, Writer, read_batches_from};
+use super::wal::files::{Disk, End, Writer, is_of_another_log, read_batches_from};
 use super::wal::{BLOCK_BYTES, Batch, Tail, WalError};
 use crate::machine::keys::kv::digest_of_field;
 
 const FORMAT: u8 = 1;
-/// What an archiver keeps of its buffer.
-const BUFFER_BYTES_MAX: usize = 4 << 20;
 
 /// The names and values of an entry.
 pub type Fields<'a> = [(&'a [u8], &'a [u8])];
@@ -33,7 +31,10 @@ pub enum ArchiveError {
     /// The segment with this number does not exist.
     #[error("segment {0} is missing")]
     Missing(u64),
-    /// A segment is damaged, or of another archive.
+    /// The segment with this number was written under another name.
+    #[error("segment {0} is of another archive, or had another number; move it away, or restore its name")]
+    Foreign(u64),
+    /// A segment is damaged.
     #[error("segment {segment} is unusable at byte {offset}: {cause}")]
     Unreadable {
         /// Its number.
@@ -66,16 +67,13 @@ pub enum ArchiveError {
     Write(io::Error),
 }
 
-/// Appends the entries of a stream to its archive, each once.
+/// Collects the entries that continue an archive, each once. It does no I/O, so it can go on while a batch is written.
 #[derive(Debug)]
 pub struct Archiver {
     stream: Vec<u8>,
-    writer: Writer,
-    segment_bytes: u64,
     batch: Batch,
     /// The id and digest of the last entry, which may still be in the batch.
     last: Option<(u64, u64)>,
-    durable: Option<u64>,
     /// Kept for its memory.
     scratch: Vec<u8>,
 }
@@ -85,7 +83,11 @@ impl Archiver {
     ///
     /// # Errors
     /// A segment is missing or unreadable, or has another stream; or the disk fails.
-    pub fn open(disk: &mut impl Disk, stream: &[u8], segment_bytes: u64) -> Result<Self, ArchiveError> {
+    pub fn open(
+        disk: &mut impl Disk,
+        stream: &[u8],
+        segment_bytes: u64,
+    ) -> Result<(Self, SegmentWriter), ArchiveError> {
         let (mut last, mut other) = (None, None);
         let writer = match segments(disk)? {
             None => Writer::create(disk),
@@ -104,15 +106,8 @@ impl Archiver {
             }
         };
         let (writer, durable) = (writer.map_err(ArchiveError::Write)?, last.map(|(id, _)| id));
-        Ok(Self {
-            stream: stream.to_vec(),
-            writer,
-            segment_bytes,
-            batch: Batch::default(),
-            last,
-            durable,
-            scratch: Vec::new(),
-        })
+        let archiver = Self { stream: stream.to_vec(), batch: Batch::default(), last, scratch: Vec::new() };
+        Ok((archiver, SegmentWriter { writer, segment_bytes, durable }))
     }
 
     /// Returns the id from which to read the stream, inclusive. That entry is in the archive already.
@@ -121,13 +116,7 @@ impl Archiver {
         self.last.map_or(0, |(id, _)| id)
     }
 
-    /// Returns the last id that survives a crash.
-    #[must_use]
-    pub fn durable(&self) -> Option<u64> {
-        self.durable
-    }
-
-    /// Returns how many bytes wait for [`Archiver::commit`].
+    /// Returns how many bytes wait for [`Archiver::take_batch`].
     #[must_use]
     pub fn pending_bytes(&self) -> usize {
         self.batch.records().len()
@@ -136,7 +125,7 @@ impl Archiver {
     /// Takes the next entry that the stream has returned.
     ///
     /// # Errors
-    /// It does not continue the archive (A1). The entries before it can still be committed.
+    /// It does not continue the archive (A1). The entries before it can still be written.
     pub fn push(&mut self, id: (u64, u64), fields: &Fields<'_>) -> Result<(), ArchiveError> {
         let (digest, last) = (digest_of(fields), self.position());
         match self.last {
@@ -174,49 +163,76 @@ impl Archiver {
         }
     }
 
-    /// Makes the entries so far durable.
+    /// Takes the entries since the last call. Each batch must be appended, in order (A1).
+    pub fn take_batch(&mut self) -> PendingBatch {
+        PendingBatch { batch: core::mem::take(&mut self.batch), last: self.position() }
+    }
+}
+
+/// Entries that are not on disk yet.
+#[derive(Debug)]
+#[must_use]
+pub struct PendingBatch {
+    batch: Batch,
+    last: u64,
+}
+
+/// Appends the batches of an [`Archiver`] to its segments.
+#[derive(Debug)]
+pub struct SegmentWriter {
+    writer: Writer,
+    segment_bytes: u64,
+    durable: Option<u64>,
+}
+
+impl SegmentWriter {
+    /// Makes a batch durable.
     ///
     /// # Errors
     /// The disk fails or is full.
-    pub fn commit(&mut self, disk: &mut impl Disk) -> Result<(), ArchiveError> {
-        if self.pending_bytes() > 0 {
-            self.batch.begins_file = self.writer.end().offset() >= self.segment_bytes.max(2 * BLOCK_BYTES as u64);
-            let written = self.writer.append(disk, &mut self.batch).and_then(|()| self.writer.confirm(disk));
+    pub fn append(&mut self, disk: &mut impl Disk, pending: PendingBatch) -> Result<(), ArchiveError> {
+        let PendingBatch { mut batch, last } = pending;
+        if !batch.records().is_empty() {
+            batch.begins_file = self.writer.end().offset() >= self.segment_bytes.max(2 * BLOCK_BYTES as u64);
+            let written = self.writer.append(disk, &mut batch).and_then(|()| self.writer.confirm(disk));
             written.map_err(ArchiveError::Write)?;
-            self.batch.clear(BUFFER_BYTES_MAX);
-            self.durable = Some(self.position());
+            self.durable = Some(last);
         }
         Ok(())
+    }
+
+    /// Returns the last id that survives a crash.
+    #[must_use]
+    pub fn durable(&self) -> Option<u64> {
+        self.durable
     }
 }
 
 /// Calls `visit` with the id and the fields of each entry, until it breaks off. An archiver may be writing meanwhile.
 ///
-/// Returns the number of the first segment. Those before it may have been removed.
-///
 /// # Errors
-/// A later segment is missing or unreadable.
+/// A segment is unreadable, or missing. The oldest ones may have been removed.
 pub fn read(
     disk: &mut impl Disk,
     visit: &mut dyn FnMut(u64, &Fields<'_>) -> ControlFlow<()>,
-) -> Result<u64, ArchiveError> {
-    let Some((first, _)) = segments(disk)? else { return Ok(0) };
-    let Err(error) = scan(disk, first, &mut |_, id, fields| visit(id, fields)) else { return Ok(first) };
+) -> Result<(), ArchiveError> {
+    let Some((first, _)) = segments(disk)? else { return Ok(()) };
+    let Err(error) = scan(disk, first, &mut |_, id, fields| visit(id, fields)) else { return Ok(()) };
     let ArchiveError::Unreadable { segment, offset, .. } = error else { return Err(error) };
     // A batch that is valid now was being written, so it is later than this call.
     let mut again = End { file: segment, batch: [0; 2] };
     drop(read_batches_from(disk, &mut again, |records| visit_batch(records, &mut |_, _, _| Ok(()))));
     let was_written = (again.file, again.offset()) > (segment, offset) && !is_malformed(&error);
-    if was_written { Ok(first) } else { Err(error) }
+    if was_written { Ok(()) } else { Err(error) }
 }
 
-/// Checks that an archiver has begun its first segment. [`read`] takes a blank one for a crash before that.
+/// Returns the number of the oldest segment.
 ///
 /// # Errors
-/// The only segment is blank, or one is missing.
-pub fn check_begun(disk: &mut impl Disk) -> Result<(), ArchiveError> {
+/// One is missing, or the only one is blank. [`read`] takes that for a crash before the archive began.
+pub fn first_segment(disk: &mut impl Disk) -> Result<u64, ArchiveError> {
     let blank = ArchiveError::Unreadable { segment: 0, offset: 0, cause: WalError::Damaged("it is empty") };
-    segments(disk)?.map(drop).ok_or(blank)
+    segments(disk)?.map(|(first, _)| first).ok_or(blank)
 }
 
 const MALFORMED: &str = "it is not an archive of this release, or does not continue the entries before it";
@@ -243,11 +259,16 @@ fn scan(disk: &mut impl Disk, file: u64, visit: &mut Visit<'_, ControlFlow<()>>)
         Ok((.., Tail::Torn)) if disk.len(at.file).is_ok_and(|len| len % BLOCK_BYTES as u64 != 0) => {
             WalError::Damaged("its length is wrong")
         }
+        // The next segment would overwrite a later file.
+        Ok((end, _, Tail::Clean | Tail::Torn)) if is_of_another_log(disk, end.file + 1) => {
+            return Err(ArchiveError::Foreign(end.file + 1));
+        }
         Ok((end, _, Tail::Clean | Tail::Torn)) => return Ok(end),
         Ok((.., Tail::Damaged)) => WalError::Damaged("a checksum is wrong"),
         Err(WalError::Io(error)) if error.kind() == io::ErrorKind::NotFound => {
             return Err(ArchiveError::Missing(at.file));
         }
+        Err(_) if at.offset() == 0 && is_of_another_log(disk, at.file) => return Err(ArchiveError::Foreign(at.file)),
         Err(cause) => cause,
     };
     Err(ArchiveError::Unreadable { segment: at.file, offset: at.offset(), cause })

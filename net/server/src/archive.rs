@@ -40,16 +40,17 @@ pub fn read(
     mut visit: impl FnMut(u64, &[(&[u8], &[u8])]) -> ControlFlow<()>,
 ) -> Result<(), Error> {
     let (mut directory, mut first_id) = (Directory::open(directory.as_ref())?, None);
-    let accepts_any = after == 0 && directory.has_first_segment();
+    let removed = directory.run(archive::first_segment)?.checked_sub(1);
+    let accepts_any = after == 0 && removed.is_none();
     let is_late = |first_id: u64| first_id > after.saturating_add(1) && !accepts_any;
-    let first = directory.run(|disk| {
+    directory.run(|disk| {
         archive::read(disk, &mut |id, fields| match id {
             _ if is_late(*first_id.get_or_insert(id)) => ControlFlow::Break(()),
             id if id <= after => ControlFlow::Continue(()),
             id => visit(id, fields),
         })
     })?;
-    match (first_id.filter(|id| is_late(*id)), first.checked_sub(1)) {
+    match (first_id.filter(|id| is_late(*id)), removed) {
         (Some(_), Some(missing)) => Err(directory.explain(ArchiveError::Missing(missing))),
         (Some(id), None) => Err(Error(Cause::Late(shown(directory.path()), id))),
         (None, _) => Ok(()),
@@ -67,7 +68,7 @@ impl Replay {
     /// It cannot be read, or is damaged.
     pub fn open(machines: &Machines, dump: impl AsRef<Path>) -> Result<Self, Error> {
         let opened = Replayer::open(machines, &mut open_file(dump.as_ref())?);
-        Ok(Self(opened.map_err(|error| Cause::Dump(shown(dump.as_ref()), error))?))
+        Ok(Self(opened.map_err(|error| Cause::File(shown(dump.as_ref()), error))?))
     }
 
     /// Has the records of older versions run as this one, which shows what it changes.
@@ -88,11 +89,18 @@ impl Replay {
         if journal.is_dir() {
             self.run_archive(Directory::open(journal)?)?;
         } else {
+            let named = |error: ReplayError| {
+                if matches!(error, ReplayError::File(_) | ReplayError::Read(..)) {
+                    Cause::File(shown(journal), error)
+                } else {
+                    Cause::Replay(error)
+                }
+            };
             // A pipe can be read only once.
             if journal.is_file() {
-                self.0.check_file(&mut open_file(journal)?).map_err(Cause::Replay)?;
+                self.0.check_file(&mut open_file(journal)?).map_err(named)?;
             }
-            self.0.run_file(&mut open_file(journal)?).map_err(Cause::Replay)?;
+            self.0.run_file(&mut open_file(journal)?).map_err(named)?;
         }
         Ok(self.0.progress().0)
     }
@@ -132,16 +140,19 @@ impl Replay {
     }
 
     fn run_archive(&mut self, mut directory: Directory) -> Result<(), Error> {
-        let count_before = self.0.progress().0;
-        let (ended, first) = read_ahead::read(&mut directory, |id, fields| match self.0.run_entry(id, fields) {
+        let (count_before, removed) = (self.0.progress().0, directory.run(archive::first_segment)?.checked_sub(1));
+        let read = read_ahead::read(&mut directory, |id, fields| match self.0.run_entry(id, fields) {
             Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
             result => ControlFlow::Break(result.map(drop)),
-        })?;
-        match ended.unwrap_or_else(|| self.0.finish()) {
-            Err(ReplayError::Gap(..)) if first > 0 && self.0.progress().0 == count_before => {
-                Err(directory.explain(ArchiveError::Missing(first - 1)))
+        });
+        let (ended, damage) = read.map_or_else(|damage| (None, Some(damage)), |ended| (ended, None));
+        match (ended.unwrap_or_else(|| self.0.finish()), removed, damage) {
+            // The replay could not begin even if later damage were repaired.
+            (Err(ReplayError::Gap(..)), Some(missing), _) if self.0.progress().0 == count_before => {
+                Err(directory.explain(ArchiveError::Missing(missing)))
             }
-            result => Ok(result.map_err(Cause::Replay)?),
+            (.., Some(damage)) => Err(damage),
+            (result, ..) => Ok(result.map_err(Cause::Replay)?),
         }
     }
 }
@@ -156,7 +167,7 @@ enum Cause {
     #[error(transparent)]
     Replay(ReplayError),
     #[error("{0}: {1}")]
-    Dump(String, ReplayError),
+    File(String, ReplayError),
     #[error("cannot read {0}: {1}")]
     Read(String, io::Error),
     #[error("cannot create {0}: {1}")]

@@ -1,5 +1,6 @@
 //! The order book example in three processes, against a single-threaded reference. `ORDER_BOOK` names another build of it.
 
+mod archiver;
 #[path = "../../examples/order_book/book.rs"]
 mod book;
 mod consumer;

@@ -22,11 +22,11 @@ fn ids(disk: &mut MemoryDisk) -> Result<Vec<u64>, ArchiveError> {
 /// Returns an archive of the ids 1 to 80 in four segments.
 fn filled() -> MemoryDisk {
     let mut disk = MemoryDisk::default();
-    let mut archiver = Archiver::open(&mut disk, b"s", SEGMENT_BYTES).unwrap();
+    let (mut archiver, mut writer) = Archiver::open(&mut disk, b"s", SEGMENT_BYTES).unwrap();
     for id in 1..=80 {
         push(&mut archiver, id).unwrap();
         if id % 10 == 0 {
-            archiver.commit(&mut disk).unwrap();
+            writer.append(&mut disk, archiver.take_batch()).unwrap();
         }
     }
     assert_eq!(disk.files().unwrap(), [0, 1, 2, 3]);
@@ -39,12 +39,13 @@ fn it_resumes_after_any_crash_without_a_gap_or_a_repeat() {
         let (mut rng, mut disk, mut trimmed) = (Rng::with_seed(seed), MemoryDisk::default(), 1);
         while trimmed < 200 {
             disk.fail_after(rng.u32(..30));
-            let ended = Archiver::open(&mut disk, b"s", SEGMENT_BYTES).and_then(|mut archiver| -> Result<(), _> {
+            let ended = Archiver::open(&mut disk, b"s", SEGMENT_BYTES).and_then(|opened| -> Result<(), _> {
+                let (mut archiver, mut writer) = opened;
                 loop {
                     let first = archiver.position().max(trimmed);
                     (first..first + rng.u64(1..30)).try_for_each(|id| push(&mut archiver, id))?;
-                    archiver.commit(&mut disk)?;
-                    trimmed = archiver.durable().unwrap();
+                    writer.append(&mut disk, archiver.take_batch())?;
+                    trimmed = writer.durable().unwrap();
                     if rng.u8(..8) == 0 {
                         disk.fail_after(rng.u32(..4));
                     }
@@ -64,7 +65,7 @@ fn it_resumes_after_any_crash_without_a_gap_or_a_repeat() {
 #[test]
 fn a_stream_that_does_not_continue_the_archive_is_refused() {
     let mut disk = filled();
-    let mut archiver = Archiver::open(&mut disk, b"s", SEGMENT_BYTES).unwrap();
+    let (mut archiver, _) = Archiver::open(&mut disk, b"s", SEGMENT_BYTES).unwrap();
     assert!(matches!(push(&mut archiver, 82), Err(ArchiveError::Gap { last: 80, next: (82, 0) })));
     assert!(matches!(archiver.push((81, 1), &[]), Err(ArchiveError::Gap { .. })));
     assert!(matches!(archiver.push((80, 0), &[(b"n", b"80")]), Err(ArchiveError::Replaced(80))));
@@ -96,17 +97,29 @@ fn a_damaged_missing_or_misplaced_segment_is_named_with_its_position() {
     let (mut disk, mut other) = (filled(), Vec::new());
     disk.edit(2, |bytes| other.clone_from(bytes));
     disk.edit(1, |bytes| *bytes = other);
+    assert!(matches!(ids(&mut disk), Err(ArchiveError::Foreign(1))));
+}
+
+#[test]
+fn a_renamed_segment_behind_the_last_is_foreign_and_a_wrong_first_checksum_is_damage() {
+    let (mut disk, mut other) = (filled(), Vec::new());
+    disk.edit(2, |bytes| other.clone_from(bytes));
+    disk.create(4).unwrap();
+    disk.edit(4, |bytes| *bytes = other);
+    assert!(matches!(ids(&mut disk), Err(ArchiveError::Foreign(4))));
+    assert!(matches!(Archiver::open(&mut disk, b"s", 0), Err(ArchiveError::Foreign(4))));
+    disk.edit(1, |bytes| bytes[0] ^= 1);
     assert!(matches!(ids(&mut disk), Err(ArchiveError::Unreadable { segment: 1, offset: 0, .. })));
 }
 
 #[test]
 fn a_last_segment_that_is_cut_anywhere_is_refused() {
     let mut whole = MemoryDisk::default();
-    let mut archiver = Archiver::open(&mut whole, b"s", u64::MAX).unwrap();
+    let (mut archiver, mut writer) = Archiver::open(&mut whole, b"s", u64::MAX).unwrap();
     for id in 1..=200 {
         push(&mut archiver, id).unwrap();
         if id % 100 == 0 {
-            archiver.commit(&mut whole).unwrap();
+            writer.append(&mut whole, archiver.take_batch()).unwrap();
         }
     }
     let mut bytes = Vec::new();
@@ -132,5 +145,5 @@ fn old_segments_may_be_removed() {
     let mut disk = filled();
     disk.remove(0).unwrap();
     assert_eq!(ids(&mut disk).unwrap(), Vec::from_iter(21..=80));
-    assert_eq!(Archiver::open(&mut disk, b"s", SEGMENT_BYTES).unwrap().durable(), Some(80));
+    assert_eq!(Archiver::open(&mut disk, b"s", SEGMENT_BYTES).unwrap().1.durable(), Some(80));
 }

@@ -228,6 +228,17 @@ pub(crate) fn read_batches_from(
     Ok((end, end.file > first, tail))
 }
 
+/// Whether a file was written with another stamp or number: it begins as every file does (W3), but no checksum in it is right.
+pub(crate) fn is_of_another_log(disk: &mut impl Disk, file: u64) -> bool {
+    let (place, mut first) = (Place { stamp: disk.stamp(), file, offset: 0 }, Batch::default());
+    let (expected, mut found) = (first.seal(place, false, disk.step_bytes()), [0; BLOCK_BYTES]);
+    let after_checksum = size_of::<u32>();
+    disk.len(file).is_ok_and(|len| len >= BLOCK)
+        && disk.read(file, 0, &mut found).is_ok()
+        && found[after_checksum..] == expected[after_checksum..]
+        && FileReader::open(disk, file).is_ok_and(|mut reader| matches!(reader.has_batch_from(0), Ok(false)))
+}
+
 struct FileReader<'a, D> {
     disk: &'a mut D,
     file: u64,

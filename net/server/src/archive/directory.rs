@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::path::{Path, PathBuf};
 
-use quorate_engine::archive::{ArchiveError, check_begun};
-use quorate_engine::wal::Disk as _;
+use quorate_engine::archive::{self, ArchiveError};
 
 use super::{Cause, Error, shown};
 use crate::io::random::random_id;
@@ -27,8 +27,7 @@ impl Directory {
     /// Opens it for writing, and creates it if need be.
     pub fn lock(path: &Path) -> Result<Self, Error> {
         let failed = |error| Cause::Create(shown(path), error);
-        let created = fs::create_dir_all(path).and_then(|()| sync_dir(path.parent().unwrap_or(path)));
-        let lock = created.and_then(|()| File::open(path)).map_err(failed)?;
+        let lock = create_durably(path).and_then(|()| File::open(path)).map_err(failed)?;
         lock.try_lock().map_err(|error| match error {
             fs::TryLockError::WouldBlock => Cause::Locked(shown(path)),
             fs::TryLockError::Error(error) => failed(error),
@@ -42,23 +41,34 @@ impl Directory {
         work(&mut self.disk).map_err(|error| self.explain(error))
     }
 
-    pub(super) fn open(path: &Path) -> Result<Self, Error> {
+    /// Opens it for reading.
+    pub fn open(path: &Path) -> Result<Self, Error> {
         let mut directory = Self::new(path, stamp_in(path)?.ok_or_else(|| Cause::Empty(shown(path)))?, None);
-        directory.run(check_begun).map(|()| directory)
+        directory.run(archive::first_segment).map(|_| directory)
+    }
+
+    /// Reads and checks every segment. Returns the ids of the entries, if it has any.
+    pub fn verify(&mut self) -> Result<Option<RangeInclusive<u64>>, Error> {
+        let (mut first, mut last) = (None, 0);
+        self.run(|disk| {
+            archive::read(disk, &mut |id, _| {
+                (first, last) = (first.or(Some(id)), id);
+                ControlFlow::Continue(())
+            })
+        })?;
+        Ok(first.map(|first| first..=last))
     }
 
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    pub(super) fn has_first_segment(&mut self) -> bool {
-        self.disk.len(0).is_ok()
-    }
-
     /// Adds the name of the file that an error is about.
     pub fn explain(&self, error: ArchiveError) -> Error {
         let path = match error {
-            ArchiveError::Missing(segment) | ArchiveError::Unreadable { segment, .. } => self.disk.path_of(segment),
+            ArchiveError::Missing(segment)
+            | ArchiveError::Foreign(segment)
+            | ArchiveError::Unreadable { segment, .. } => self.disk.path_of(segment),
             ArchiveError::Write(_) => self.disk.path(),
             _ => self.path.clone(),
         };
@@ -68,6 +78,17 @@ impl Directory {
     fn new(path: &Path, stamp: u64, lock: Option<File>) -> Self {
         Self { path: path.to_owned(), disk: FileDisk::new(path, stamp, 0).with_extension(EXTENSION), _lock: lock }
     }
+}
+
+/// Creates a directory and its missing parents, and syncs the entry of each.
+fn create_durably(path: &Path) -> io::Result<()> {
+    let missing_count = path.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists()).count();
+    fs::create_dir_all(path)?;
+    path.ancestors().skip(1).take(missing_count).try_for_each(|parent| match sync_dir(parent) {
+        // A sync takes the right to list a directory, which creating an entry in it does not.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        result => result,
+    })
 }
 
 /// Returns the stamp of the segments in a directory, if it has any. Those of a second archive are refused.

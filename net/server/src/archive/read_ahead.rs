@@ -26,13 +26,13 @@ struct Chunk {
     bytes: Vec<u8>,
 }
 
-/// Calls `visit` with each entry until it breaks off. Returns what it broke off with, and the number of the first segment.
+/// Calls `visit` with each entry until it breaks off. Returns what it broke off with.
 ///
-/// Damage beyond the entry at which `visit` has broken off is no error, although the reader may have found it. The number is then 0.
+/// Damage beyond the entry at which `visit` has broken off is no error, although the reader may have found it.
 pub(super) fn read<B>(
     directory: &mut Directory,
     mut visit: impl FnMut(u64, &[(&[u8], &[u8])]) -> ControlFlow<B>,
-) -> Result<(Option<B>, u64), Error> {
+) -> Result<Option<B>, Error> {
     let path = shown(directory.path());
     thread::scope(|scope| {
         let (sender, receiver) = mpsc::sync_channel(QUEUE_LEN);
@@ -43,14 +43,14 @@ pub(super) fn read<B>(
         let broken = receiver.into_iter().find_map(|chunk| chunk.visit(&mut visit).break_value());
         match reader.join().unwrap_or_else(|panic| resume_unwind(panic)) {
             Err(error) if broken.is_none() => Err(error),
-            first => Ok((broken, first.unwrap_or(0))),
+            _ => Ok(broken),
         }
     })
 }
 
-fn send_chunks(directory: &mut Directory, sender: &SyncSender<Chunk>) -> Result<u64, Error> {
+fn send_chunks(directory: &mut Directory, sender: &SyncSender<Chunk>) -> Result<(), Error> {
     let mut chunk = Chunk::default();
-    let first = directory.run(|disk| {
+    let result = directory.run(|disk| {
         archive::read(disk, &mut |id, fields| {
             chunk.push(id, fields);
             let has_visitor = !chunk.is_full() || sender.send(take(&mut chunk)).is_ok();
@@ -59,7 +59,7 @@ fn send_chunks(directory: &mut Directory, sender: &SyncSender<Chunk>) -> Result<
     });
     // The entries before any damage are valid. The visitor may have broken off already.
     drop(sender.send(chunk));
-    first
+    result
 }
 
 impl Chunk {
@@ -98,7 +98,7 @@ mod tests {
     const SEGMENT_LEN: u64 = 3 * CHUNK_LEN as u64 + 7;
 
     /// Visits the entries through `last`, checks each, and returns how many there were.
-    fn visit_through(directory: &mut Directory, last: u64) -> (u64, Result<(Option<u64>, u64), Error>) {
+    fn visit_through(directory: &mut Directory, last: u64) -> (u64, Result<Option<u64>, Error>) {
         let mut count = 0;
         let result = read(directory, |id, fields| {
             count += 1;
@@ -112,16 +112,16 @@ mod tests {
     fn entries_arrive_in_order_and_later_damage_is_an_error_only_if_it_is_reached() {
         let (folder, count) = (tempfile::tempdir().unwrap(), SEGMENT_COUNT * SEGMENT_LEN);
         let mut directory = Directory::lock(folder.path()).unwrap();
-        let mut archiver = directory.run(|disk| Archiver::open(disk, b"s", 0)).unwrap();
+        let (mut archiver, mut writer) = directory.run(|disk| Archiver::open(disk, b"s", 0)).unwrap();
         for id in 1..=count {
             archiver.push((id, 0), &[(b"id", &id.to_le_bytes()), (b"", b"")]).unwrap();
             if id % SEGMENT_LEN == 0 {
-                directory.run(|disk| archiver.commit(disk)).unwrap();
+                directory.run(|disk| writer.append(disk, archiver.take_batch())).unwrap();
             }
         }
-        assert!(matches!(visit_through(&mut directory, u64::MAX), (seen, Ok((None, 0))) if seen == count));
+        assert!(matches!(visit_through(&mut directory, u64::MAX), (seen, Ok(None)) if seen == count));
         // The reader is waiting for room in the queue.
-        assert!(matches!(visit_through(&mut directory, 1), (1, Ok((Some(1), 0)))));
+        assert!(matches!(visit_through(&mut directory, 1), (1, Ok(Some(1)))));
 
         let mut segments = Vec::from_iter(std::fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().path()));
         segments.sort();
@@ -129,6 +129,6 @@ mod tests {
         bytes[5_000] ^= 1;
         std::fs::write(&segments[1], bytes).unwrap();
         assert!(matches!(visit_through(&mut directory, u64::MAX), (SEGMENT_LEN, Err(_))));
-        assert!(matches!(visit_through(&mut directory, SEGMENT_LEN), (SEGMENT_LEN, Ok((Some(_), 0)))));
+        assert!(matches!(visit_through(&mut directory, SEGMENT_LEN), (SEGMENT_LEN, Ok(Some(_)))));
     }
 }

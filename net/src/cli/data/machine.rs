@@ -1,6 +1,7 @@
 //! `quorate machine`: saves and loads an instance, saves its journal, and replays them against this program's state machines.
 
 mod archive;
+mod pager;
 
 use std::io::{self, BufWriter, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -11,7 +12,9 @@ use clap::Subcommand;
 use quorate_engine::machine::custom::{Machines, journal};
 use tempfile::NamedTempFile;
 
-use crate::archive::Replay;
+use self::pager::Pager;
+use super::replay_options::warn;
+use crate::archive::{Directory, Replay};
 use crate::cli::endpoint::Door;
 use crate::cli::resp_client::{AskError, Asker, Reply};
 use crate::cli::status::failure;
@@ -19,7 +22,6 @@ use crate::cli::terminal::{escaped, write_output};
 use crate::cli::{Exit, Failure};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-const PAGE_LEN_MAX: usize = 256;
 /// Every replica restores a part in one turn, which takes about 100 µs for this much.
 const LOADED_PART_BYTES: usize = 8 << 10;
 /// A change of leader ends a dump, which then starts again.
@@ -47,6 +49,11 @@ pub(in crate::cli) enum Command {
     },
     /// Follow a journal or an output stream into segment files; continues where it stopped
     Archive(archive::Options),
+    /// Check every segment of an archive; exits with 1 if one is damaged or missing
+    Verify {
+        /// Directory from `machine archive`
+        directory: PathBuf,
+    },
     /// Replace the state of a frozen instance with that in a dump
     Load {
         /// Key of the instance
@@ -81,6 +88,14 @@ pub(in crate::cli) fn run(machines: &Machines, command: &Command) -> Result<Exit
             format!("saved a dump of {} bytes", dump(&mut asker, key, file)?)
         }
         Command::Archive(options) => archive::run(options)?,
+        Command::Verify { directory } => {
+            match Directory::open(directory).and_then(|mut directory| directory.verify()).map_err(failed)? {
+                Some(ids) => {
+                    format!("the archive has the entries {}-0 through {}-0: no damage", ids.start(), ids.end())
+                }
+                None => "the archive has no entries".to_owned(),
+            }
+        }
         Command::Load { key, dump, endpoint } => {
             let dump = Replay::open(machines, dump).map_err(failed)?;
             let mut asker = endpoint.open_for(TIMEOUT).map_err(failure)?;
@@ -106,6 +121,10 @@ pub(in crate::cli) fn run(machines: &Machines, command: &Command) -> Result<Exit
                     replay.save(out).map(|()| count).map_err(cannot_create(file))
                 })?,
             };
+            warn(replay.replayer().early_end().map(|end| {
+                let end = end.as_millis();
+                format!("the journal ends at Unix time {end} ms, before --until; any later inputs are missing")
+            }));
             format!("replayed {count} records through entry {}: no difference", replay.entry())
         }
     })?;
@@ -194,18 +213,17 @@ fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
 
 /// Returns the records of a stream, oldest first. It reads backwards, so that it ends however fast the stream grows.
 fn fetch_records(asker: &mut Asker, stream: &str) -> Result<Vec<Vec<u8>>, AskError> {
-    let (mut records, mut end, mut page_len) = (Vec::new(), String::from("+"), PAGE_LEN_MAX);
+    let (mut records, mut end, mut pager) = (Vec::new(), String::from("+"), Pager::new());
     loop {
-        let count = page_len.to_string();
+        let count = pager.count().to_string();
         let page = match asker.ask(&[b"XREVRANGE", stream.as_bytes(), end.as_bytes(), b"-", b"COUNT", count.as_bytes()])
         {
             // Long inputs may exceed the limit of a reply.
-            Err(AskError::Refused { .. }) if page_len > 1 => {
-                page_len = page_len.div_ceil(16);
-                continue;
-            }
+            Err(AskError::Refused { .. }) if pager.try_shrink(1) => continue,
             page => page?,
         };
+        // The journal's MAXLEN removes the oldest records meanwhile.
+        pager.record_page(items(&page), None);
         let mut oldest = None;
         for entry in items(&page) {
             let [id, fields] = items(entry) else { continue };

@@ -52,7 +52,9 @@ fn a_saved_journal_replays_offline_and_a_trimmed_one_is_refused() {
     assert_machine(&cluster, "replay book.dump trimmed", 1, "has a gap between entry");
     assert_machine(&cluster, "replay book.dump shortened", 1, "ends with a gap: record 301");
     assert_machine(&cluster, "replay book.dump whole --as-version 9", 1, "lacks version 9");
-    assert_machine(&cluster, "replay whole book.dump", 1, "at byte 0");
+    assert_machine(&cluster, "replay whole book.dump", 1, "whole: the dump has an unknown header at byte 0");
+    assert_machine(&cluster, "replay book.dump book.dump", 1, "book.dump: the journal has an unknown header");
+    assert_machine(&cluster, "replay book.dump whole --until 2200-01-01T00:00:00Z", 0, "before --until");
     assert_machine(&cluster, "replay book.dump absent", 1, "cannot read absent");
 }
 

@@ -110,6 +110,8 @@ pub struct Replayer {
     pub version: Option<u32>,
     /// The Unix time of the last record to run.
     until: Option<Duration>,
+    /// The Unix time of the last record that has continued the dump, even if it was too late to run.
+    reached: Option<Duration>,
     /// Kept for its memory.
     reply: Vec<u8>,
 }
@@ -136,7 +138,8 @@ impl Replayer {
         };
         let (key, mut instance) = decoded.ok_or(ReplayError::NoInstance)?;
         let journal = instance.begin_replay().map(|it| (it.stream.clone(), Chain::new(&key, it.position())));
-        Ok(Self { machines: machines.clone(), key, instance, journal, version: None, until: None, reply: Vec::new() })
+        let (version, until, reached, reply) = Default::default();
+        Ok(Self { machines: machines.clone(), key, instance, journal, version, until, reached, reply })
     }
 
     /// Prepares to read a journal from its start, through the Unix time `until`.
@@ -215,6 +218,12 @@ impl Replayer {
         self.journal.as_ref().map_or((0, EntryId::START), |(_, chain)| (chain.len(), chain.position().entry()))
     }
 
+    /// Returns the Unix time of the last record, if the journal has ended at least a millisecond before the time to stop at.
+    #[must_use]
+    pub fn early_end(&self) -> Option<Duration> {
+        self.reached.filter(|reached| self.until.is_some_and(|until| reached.as_millis() < until.as_millis()))
+    }
+
     /// Returns the name and version of the machine.
     #[must_use]
     pub fn machine(&self) -> (&str, u32) {
@@ -265,6 +274,7 @@ impl Replayer {
         let (_, chain) = self.journal.as_mut().ok_or(ReplayError::NoJournal)?;
         let is_first = chain.len() == 0;
         let Some((record, after)) = chain.check(number, bytes)? else { return Ok(ControlFlow::Continue(())) };
+        self.reached = Some(Duration::from_nanos(record.wall_ns));
         if self.is_too_late(&record) {
             return if is_first {
                 Err(ReplayError::TooLate(record.wall_ns / 1_000_000))

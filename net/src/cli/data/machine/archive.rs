@@ -1,16 +1,26 @@
 //! `quorate machine archive`: follows a stream of a state machine into [segment files](quorate_engine::archive).
 //!
 //! It needs no handler for signals: the next start fetches again what a crash or a signal has lost.
+//!
+//! To keep up with the stream's writer, its [pages](super::pager) grow with the writer's rate, and another [thread](store) writes
+//! and syncs the batches.
 
+mod lag;
+mod store;
+
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::PathBuf;
-use std::thread::sleep;
+use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 use quorate_engine::archive::{ArchiveError, Archiver};
 
-use super::{PAGE_LEN_MAX, TIMEOUT, failed, items};
+use self::lag::Lag;
+use self::store::Store;
+use super::pager::Pager;
+use super::{TIMEOUT, failed, items};
 use crate::archive::Directory;
 use crate::cli::Failure;
 use crate::cli::endpoint::Door;
@@ -20,9 +30,10 @@ use crate::cli::terminal::{escaped, write_output};
 use crate::client::follow::StreamId;
 
 const SEGMENT_BYTES: u64 = 64 << 20;
-/// A batch is synced when it has this size or age.
-const BATCH_BYTES: usize = 1 << 20;
-const BATCH_AGE: Duration = Duration::from_secs(1);
+/// A page begins with the last archived entry, so it takes two to make progress.
+const PAGE_LEN_MIN: usize = 2;
+/// A node refuses no page of this length for lack of memory, unless the entries are long.
+const SHORT_PAGE_LEN: usize = 256;
 const POLL_EVERY: Duration = Duration::from_millis(10);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// A node that is silent for longer is left for another.
@@ -39,7 +50,7 @@ pub(in crate::cli) struct Options {
     /// Remove entries from the stream once they are on disk
     #[arg(long)]
     trim: bool,
-    /// Exit at the end of the stream, instead of waiting for more
+    /// At the end of the stream, verify the archive and exit, instead of waiting for more
     #[arg(long)]
     once: bool,
     #[command(flatten)]
@@ -51,23 +62,37 @@ pub(super) fn run(options: &Options) -> Result<String, Failure> {
     let mut source = Source::connect(options)?;
     let mut directory = Directory::lock(&options.directory).map_err(failed)?;
     let stream = options.stream.as_bytes();
-    let mut archiver = directory.run(|disk| Archiver::open(disk, stream, SEGMENT_BYTES)).map_err(failed)?;
-    let start = archiver.durable().map_or("from its oldest entry".to_owned(), |id| format!("after {id}-0"));
+    let (archiver, writer) = directory.run(|disk| Archiver::open(disk, stream, SEGMENT_BYTES)).map_err(failed)?;
+    let start = writer.durable().map_or("from its oldest entry".to_owned(), |id| format!("after {id}-0"));
     write_output(&format!("archiving {} {start}", escaped(&options.stream)))?;
-    let (mut committed_at, mut trimmed, mut outage) = (Instant::now(), None, Outage::default());
+    let broken = thread::scope(|scope| follow(&mut source, archiver, Store::start(scope, &mut directory, writer)?))?;
+    if let Some(error) = broken {
+        return Err(failed(directory.explain(error)));
+    }
+    // Only now, because the stream does not wait, and this reads all segments.
+    let ids = directory.verify().map_err(failed)?;
+    let ids = ids.ok_or_else(|| failed(anyhow!("{} has no entries", escaped(&options.stream))))?;
+    Ok(format!("archived through {}-0", ids.end()))
+}
+
+/// Archives the stream until `--once` finds its end, or until it does not continue the archive, for the reason that it returns.
+fn follow(source: &mut Source<'_>, mut archiver: Archiver, mut store: Store) -> Result<Option<ArchiveError>, Failure> {
+    let (options, mut trimmed, mut outage) = (source.options, None, Outage::default());
+    let stream = options.stream.as_bytes();
     let mut has_reported_lease = false;
     loop {
         let mut progress = source.fetch(&mut archiver);
         let goes_on =
             matches!(progress, Ok(Progress::More)) || (matches!(progress, Ok(Progress::End)) && !options.once);
-        // What has been fetched before a failure may be all that is left of it.
-        if !goes_on || archiver.pending_bytes() >= BATCH_BYTES || committed_at.elapsed() >= BATCH_AGE {
-            directory.run(|disk| archiver.commit(disk)).map_err(failed)?;
-            committed_at = Instant::now();
+        if goes_on {
+            store.write_if_due(&mut archiver)?;
+        } else {
+            // What has been fetched before a failure may be all that is left of it.
+            store.flush(&mut archiver)?;
         }
         // A stream that does not continue the archive has other entries under the same ids.
         let may_trim = options.trim && matches!(progress, Ok(Progress::More | Progress::End));
-        if let Some(id) = archiver.durable().filter(|id| may_trim && trimmed != Some(*id)) {
+        if let Some(id) = store.durable().filter(|id| may_trim && trimmed != Some(*id)) {
             match source.ask(&[b"XTRIM", stream, b"MINID", format!("{id}-0").as_bytes()]) {
                 // The archive matters more than the trim, which is tried again after the next batch.
                 Err(error) if is_refused_with(&error, &[LEASED]) && !options.once => {
@@ -81,17 +106,15 @@ pub(super) fn run(options: &Options) -> Result<String, Failure> {
         }
         match progress {
             Ok(Progress::More) => outage = Outage::default(),
-            Ok(Progress::End) if options.once => break,
+            Ok(Progress::End) if options.once => return Ok(None),
             Ok(Progress::End) => (outage, ()) = (Outage::default(), sleep(POLL_EVERY)),
-            Ok(Progress::Broken(error)) => return Err(failed(directory.explain(error))),
+            Ok(Progress::Broken(error)) => return Ok(Some(error)),
             Ok(Progress::Absent) if options.once => return Err(failed(anyhow!(ABSENT))),
             Ok(Progress::Absent) => outage.wait(&ABSENT),
             Err(error) if is_transient(&error) && !(options.once && outage.length() > TIMEOUT) => outage.wait(&error),
             Err(error) => return Err(failure(error)),
         }
     }
-    let last = archiver.durable().ok_or_else(|| failed(anyhow!("{} has no entries", escaped(&options.stream))))?;
-    Ok(format!("archived through {last}-0"))
 }
 
 /// What one read of the stream has found.
@@ -131,24 +154,29 @@ struct Source<'a> {
     asker: Option<Asker>,
     /// The one to try next is the first.
     addresses: Vec<String>,
-    page_len: usize,
+    pager: Pager,
+    lag: Lag,
 }
 
 impl<'a> Source<'a> {
     fn connect(options: &'a Options) -> Result<Self, Failure> {
         let mut asker = options.endpoint.open_for(ANSWER_WITHIN).map_err(failure)?;
         let mut addresses = vec![options.endpoint.address().to_owned()];
-        // A user who may not ask for them stays with one node.
+        addresses.extend_from_slice(options.endpoint.addresses());
+        // A user who may not ask for the others stays with those.
         addresses.extend(ask_node(&mut asker).into_iter().flat_map(|report| report.nodes).map(|node| node.address));
-        Ok(Self { options, asker: Some(asker), addresses, page_len: PAGE_LEN_MAX })
+        let mut seen = BTreeSet::new();
+        addresses.retain(|address| seen.insert(address.clone()));
+        Ok(Self { options, asker: Some(asker), addresses, pager: Pager::new(), lag: Lag::default() })
     }
 
     /// Gives the archiver the next page.
     fn fetch(&mut self, archiver: &mut Archiver) -> Result<Progress, AskError> {
-        let mut page = self.read_from(archiver.position())?;
+        let before = archiver.position();
+        let (mut page, mut newest) = self.read_from(before)?;
         if items(&page).is_empty() && archiver.position() > 0 {
             let Some(given) = self.last_given_id()? else { return Ok(Progress::Absent) };
-            page = self.read_from(archiver.position())?;
+            (page, newest) = self.read_from(before)?;
             if items(&page).is_empty() {
                 return Ok(archiver.check_end(given).map_or_else(Progress::Broken, |()| Progress::End));
             }
@@ -168,19 +196,38 @@ impl<'a> Source<'a> {
                 return Ok(Progress::Broken(error));
             }
         }
-        let is_at_end = items(&page).len() < self.page_len;
-        self.page_len = PAGE_LEN_MAX.min(self.page_len + 1);
+        let (is_at_end, position) = (items(&page).len() < self.pager.count(), archiver.position());
+        let written = if is_at_end { self.lag.record_end(position) } else { self.lag.record_behind(position, newest) };
+        self.pager.record_page(items(&page), written);
+        if let Some(notice) = self.lag.take_notice() {
+            eprintln!("quorate: {notice}");
+        }
         Ok(if is_at_end { Progress::End } else { Progress::More })
     }
 
-    fn read_from(&mut self, id: u64) -> Result<Reply, AskError> {
-        let (stream, start) = (self.options.stream.as_bytes(), format!("{id}-0"));
+    /// Returns a page. While the archiver is behind, the same round trip tells the stream's newest id, unless the node refuses that.
+    fn read_from(&mut self, id: u64) -> Result<(Reply, Option<u64>), AskError> {
+        let (stream, start, is_behind) = (self.options.stream.as_bytes(), format!("{id}-0"), self.lag.is_behind());
         loop {
-            let count = self.page_len.to_string();
-            match self.ask(&[b"XRANGE", stream, start.as_bytes(), b"+", b"COUNT", count.as_bytes()]) {
-                // Long entries may exceed the limit of a reply. The first is in the archive already.
-                Err(error) if !is_transient(&error) && self.page_len > 2 => self.page_len = (self.page_len / 16).max(2),
-                page => return page,
+            let count = self.pager.count().to_string();
+            let read = self.exchange(|asker| {
+                if is_behind {
+                    asker.push(&[b"XINFO", b"STREAM", stream]);
+                }
+                asker.push(&[b"XRANGE", stream, start.as_bytes(), b"+", b"COUNT", count.as_bytes()]);
+                let info = if is_behind { asker.receive()? } else { Reply::Nil };
+                Ok((asker.receive_accepted()?, last_id_in(&info).map(|(newest, _)| newest)))
+            });
+            match read {
+                Ok(read) => return Ok(read),
+                // The page may be too large for the node's free memory or for a slow link.
+                Err(error) if is_transient(&error) => {
+                    self.pager.try_shrink(SHORT_PAGE_LEN);
+                    return Err(error);
+                }
+                // It may exceed the limit of a reply.
+                Err(_) if self.pager.try_shrink(PAGE_LEN_MIN) => {}
+                Err(error) => return Err(error),
             }
         }
     }
@@ -189,15 +236,19 @@ impl<'a> Source<'a> {
     fn last_given_id(&mut self) -> Result<Option<(u64, u64)>, AskError> {
         match self.ask(&[b"XINFO", b"STREAM", self.options.stream.as_bytes()]) {
             Err(AskError::Refused { text, .. }) if text.contains("no such key") => Ok(None),
-            info => Ok(parse_id(info?.field("last-generated-id"))),
+            info => Ok(last_id_in(&info?)),
         }
     }
 
-    /// After a failure that may pass, the next request goes to another node.
     fn ask(&mut self, request: &[&[u8]]) -> Result<Reply, AskError> {
+        self.exchange(|asker| asker.ask(request))
+    }
+
+    /// After a failure that may pass, the next request goes to another node.
+    fn exchange<R>(&mut self, ask: impl FnOnce(&mut Asker) -> Result<R, AskError>) -> Result<R, AskError> {
         let asker =
             self.asker.take().map_or_else(|| self.options.endpoint.open_at(&self.addresses[0], ANSWER_WITHIN), Ok);
-        let reply = asker.and_then(|asker| self.asker.insert(asker).ask(request));
+        let reply = asker.and_then(|asker| ask(self.asker.insert(asker)));
         if reply.as_ref().is_err_and(is_transient) {
             self.asker = None;
             self.addresses.rotate_left(1);
@@ -207,8 +258,7 @@ impl<'a> Source<'a> {
 }
 
 fn is_transient(error: &AskError) -> bool {
-    let is_crowded = matches!(error, AskError::Refused { text, .. } if text == "ERR max number of clients reached");
-    is_crowded || !is_refused_with(error, &["ERR", "WRONGTYPE", "NOPERM", "NOAUTH", "WRONGPASS", LEASED])
+    error.is_crowded() || !is_refused_with(error, &["ERR", "WRONGTYPE", "NOPERM", "NOAUTH", "WRONGPASS", LEASED])
 }
 
 fn is_refused_with(error: &AskError, codes: &[&str]) -> bool {
@@ -226,8 +276,14 @@ fn parse_entry<'a>(entry: &'a Reply, fields: &mut Vec<(&'a [u8], &'a [u8])>) -> 
     parse_id(id)
 }
 
+/// Reads the reply to `XINFO STREAM`.
+fn last_id_in(info: &Reply) -> Option<(u64, u64)> {
+    parse_id(info.field("last-generated-id"))
+}
+
 fn parse_id(id: &Reply) -> Option<(u64, u64)> {
-    id.text().parse().ok().map(|StreamId(high, low)| (high, low))
+    let Reply::Bulk(id) = id else { return None };
+    str::from_utf8(id).ok()?.parse().ok().map(|StreamId(high, low)| (high, low))
 }
 
 #[cfg(test)]

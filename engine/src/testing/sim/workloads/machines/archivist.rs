@@ -11,7 +11,7 @@ use crate::machine::answer::Answer;
 use crate::machine::custom::Machines;
 use crate::machine::custom::journal::{self, DumpWriter, ReplayError, Replayer, Switch};
 use crate::machine::extension::Encoded;
-use crate::storage::archive::{self, ArchiveError, Archiver};
+use crate::storage::archive::{self, ArchiveError, Archiver, SegmentWriter};
 use crate::testing::collections::{byte_strings, command};
 use crate::testing::disk::MemoryDisk;
 
@@ -62,6 +62,7 @@ pub(super) struct Archivist {
     next: Request,
     disk: MemoryDisk,
     archiver: Archiver,
+    writer: SegmentWriter,
     /// With the inputs that had been applied before its dump ended.
     replayer: Option<(Replayer, u64)>,
 }
@@ -77,8 +78,8 @@ enum Request {
 impl Archivist {
     pub(super) fn new(rng: Rng) -> Self {
         let mut disk = MemoryDisk::default();
-        let archiver = open(&mut disk);
-        Self { rng, next: Request::Start, disk, archiver, replayer: None }
+        let (archiver, writer) = open(&mut disk);
+        Self { rng, next: Request::Start, disk, archiver, writer, replayer: None }
     }
 
     /// Returns the next request for the instance under `key`.
@@ -128,14 +129,14 @@ impl Archivist {
         if self.rng.u8(..3) == 0 {
             self.disk.fail_after(self.rng.u32(..5));
         }
-        let is_written = self.archiver.commit(&mut self.disk).is_ok();
+        let is_written = self.writer.append(&mut self.disk, self.archiver.take_batch()).is_ok();
         self.disk.restart();
         if !is_written {
             self.disk.cut_power(&mut self.rng);
-            self.archiver = open(&mut self.disk);
+            (self.archiver, self.writer) = open(&mut self.disk);
             return Some(RESUMED);
         }
-        self.next = self.archiver.durable().filter(|_| self.rng.bool()).map_or(Request::Read, Request::Trim);
+        self.next = self.writer.durable().filter(|_| self.rng.bool()).map_or(Request::Read, Request::Trim);
         self.replay(inputs, is_full)
     }
 
@@ -169,6 +170,6 @@ impl Archivist {
     }
 }
 
-fn open(disk: &mut MemoryDisk) -> Archiver {
+fn open(disk: &mut MemoryDisk) -> (Archiver, SegmentWriter) {
     Archiver::open(disk, b"journal", 0).expect("an archive survives any crash")
 }
