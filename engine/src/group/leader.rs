@@ -44,6 +44,7 @@ mod responses;
 pub(super) mod sending;
 mod steady;
 mod sweep;
+mod time_limits;
 pub(super) mod wait_queues;
 mod waiters;
 mod watches;

@@ -236,6 +236,11 @@ fn name_in(command: &Command<'_>) -> Option<Vec<u8>> {
     Some(name_of(command.key, id))
 }
 
+/// Returns the deadline of the request that a command names, if that is pending.
+pub(super) fn deadline_of(waiting: &WaitingList, slot: Slot, command: &Command<'_>) -> Option<LogTime> {
+    waiting.get(slot, &name_in(command)?).filter(|pending| pending.ended.is_none())?.until
+}
+
 /// Returns what a command adds to the change event of a submission or an outcome.
 fn details_of<'a>(command: &Command<'a>) -> Details<'a> {
     let (id, terms) = match PendingVerb::of(command) {

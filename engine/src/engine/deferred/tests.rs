@@ -1,3 +1,5 @@
+mod backlog;
+
 use super::{EXCESS_DIVISOR, UNAPPLIED_LEN_MAX};
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::base::scheduler::Limits;

@@ -80,6 +80,8 @@ impl Leading<'_> {
             match stop {
                 Stop::Done => return true,
                 Stop::Spent => return false,
+                // The requests that the last long entry has held up go first.
+                Stop::LongEntry if allowance == Allowance::Job && self.holds_up_requests() => return false,
                 Stop::LongEntry => is_long = true,
             }
         }
@@ -87,6 +89,10 @@ impl Leading<'_> {
             self.leader.held_up.get_or_insert_default();
         }
         false
+    }
+
+    fn holds_up_requests(&self) -> bool {
+        self.leader.held_up.as_ref().is_some_and(|held_up| !held_up.is_empty())
     }
 
     /// As [`Leading::apply_short`], and answers a blocked `XREAD` before a later entry can remove what it has waited for.

@@ -309,7 +309,8 @@ impl Leading<'_> {
             Ok(id) => id,
             Err(full) => return Err((waiter, full)),
         };
-        self.leader.outages.record_write(id.index, &waiter.decoded());
+        let at = (lease.slot(), self.leader.stamped);
+        self.leader.outages.record_write(&self.replica.state, id.index, at, &waiter.decoded());
         self.await_commit(shared, now, id.index, waiter.token);
         self.leader.wait_queues.on_called(id.index, lease.clone(), waiter);
         Ok(())

@@ -362,6 +362,7 @@ impl Leading<'_> {
         revise_collections(&mut command, shared.feature_version);
         let (command_len, slicing) = (command.len(), Slicing::default());
         let key = self.admit(shared, Waiter::new(Kind::Queued, token, deadline).with_command(command, level));
+        self.leader.record_delay(&self.replica.state, now, key, request);
         let last_before = self.replica.log.last();
         let queued = Queued {
             key,

@@ -1,6 +1,7 @@
 //! The requests that reach a leader while it is in the middle of a [long entry](crate::group::applying).
 //!
-//! They are submitted afterwards, as if they had arrived then. Until the last of them is, new requests wait behind them.
+//! They are submitted afterwards, before the next long entry begins. Until the last of them is, new requests wait behind them.
+//! A renewal or a confirmation among them is [in time](super::outages) if it has arrived in time.
 //!
 //! # Bounds
 //! The CPU's limit on waiters, and as many bytes as a group may have uncommitted, plus one request.
@@ -19,6 +20,19 @@ use crate::machine::command::Command;
 pub(in crate::group) struct HeldUp {
     queue: VecDeque<Place>,
     bytes: usize,
+    /// When the request that was taken last arrived, or else the first one.
+    since: Option<Instant>,
+}
+
+impl HeldUp {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Returns an instant before which no request arrived that waits here or is being submitted.
+    pub(super) fn since(&self) -> Option<Instant> {
+        self.since
+    }
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -26,6 +40,7 @@ struct Place {
     key: WaiterKey,
     slot: Slot,
     after: LogIndex,
+    arrived: Instant,
     bytes: usize,
 }
 
@@ -62,8 +77,10 @@ impl Group {
             let Request { token, slot, command, level, after, .. } = *request;
             let waiter = Waiter::new(Kind::HeldUp, token, shared.deadline(now)).with_command(command.to_vec(), level);
             let key = leader.waiting.admit(&mut shared.waiting, group, waiter);
-            held_up.queue.push_back(Place { key, slot, after, bytes: command.len() });
+            held_up.queue.push_back(Place { key, slot, after, arrived: now, bytes: command.len() });
             held_up.bytes += command.len();
+            held_up.since.get_or_insert(now);
+            leader.record_delay(&self.replica.state, now, key, request);
         }
         may_wait
     }
@@ -75,6 +92,7 @@ impl Group {
         let held_up = leader.held_up.as_mut().filter(|_| !is_mid_entry)?;
         while let Some(place) = held_up.queue.pop_front() {
             held_up.bytes -= place.bytes;
+            held_up.since = Some(place.arrived);
             if let Some(waiter) = leader.waiting.take(&mut shared.waiting, place.key) {
                 return Some(Resumed { group, place, waiter });
             }

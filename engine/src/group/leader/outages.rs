@@ -3,7 +3,7 @@
 //! In a failover, logged time goes on from the last entry, and the [key clock](crate::machine::keys::key_clock) counts
 //! the gap as downtime. A leader that stays in office does the same when its thread misses an alarm, or when one of
 //! these makes no progress: commits, the confirmation of unlogged renewals, its queue of evaluated requests, or the
-//! acceptance of requests.
+//! acceptance of requests. So it does when a backlog makes it reach one of the [time limits](super::time_limits).
 //!
 //! It skips the outage before it appends the next entry, with a tick that adds the same amount to the downtime. Keys
 //! and wall time therefore never stand still, and a successor inherits the result. While the key clock is not set, the
@@ -22,15 +22,18 @@
 
 use core::time::Duration;
 
+use super::time_limits::TimeLimits;
 use super::{Leader, NewEntry};
 use crate::base::feature::FeatureVersion;
-use crate::base::ids::{EntryId, LogIndex};
-use crate::base::time::{Instant, LogTime, earlier};
+use crate::base::ids::{EntryId, LogIndex, Slot};
+use crate::base::time::{Instant, LogTime, earlier, nanos};
+use crate::group::waiting::WaiterKey;
 use crate::group::{Group, Leading, Request, Shared};
 use crate::machine::command::{Command, Op};
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::leases::lease::LeaseVerb;
 use crate::machine::pending::PendingVerb;
+use crate::machine::state::State;
 use crate::protocol::entry::EntryKind;
 use crate::storage::log::LogFull;
 
@@ -59,6 +62,7 @@ struct Tracking {
     expected: LogIndex,
     /// Until when the group counts as refusing requests.
     refuses_until: Instant,
+    limits: TimeLimits,
 }
 
 /// One item for each thing that can delay a renewal: commits, the confirmation of unlogged renewals, the queue of
@@ -69,15 +73,25 @@ type WaitProgress = [Option<u64>; 4];
 impl Outages {
     pub(super) const NONE: Self = Self { due: Instant(u64::MAX), tracking: None };
 
-    /// Records a write at `index`. One that sets a deadline needs protection before it is applied.
+    /// Records a write at `index`, of this slot and time. One that sets a deadline needs protection before it is applied.
     #[inline]
-    pub(in crate::group) fn record_write(&mut self, index: LogIndex, write: &Command<'_>) {
-        if matches!(write.executed().op, Op::Lease | Op::LeaseRenew | Op::Pending) {
+    pub(in crate::group) fn record_write(
+        &mut self,
+        state: &State,
+        index: LogIndex,
+        (slot, time): (Slot, LogTime),
+        write: &Command<'_>,
+    ) {
+        let write = write.executed();
+        if matches!(write.op, Op::Lease | Op::LeaseRenew | Op::Pending) {
             let tracking = self.tracking.get_or_insert_default();
             (tracking.expected, tracking.refuses_until) = (index, Instant(0));
             // This is progress, even if the same turn refuses the next request (I2).
             let [.., acceptance] = &mut tracking.waits;
             *acceptance = None;
+            if let Some(ttl_ns) = state.renewed_for(slot, &write) {
+                tracking.limits.add_entry(index, time.after((ttl_ns / 2).max(nanos(COUNTED))));
+            }
         }
     }
 
@@ -126,11 +140,21 @@ impl Leader {
         self.log_time(self.outages.counted_until(now))
     }
 
-    /// Returns the time by which leases end. A renewal may be among the queued requests, and is in time if it arrived
-    /// in time.
+    /// Returns the time by which leases end. A renewal may be among the requests that are queued or held up, and is in
+    /// time if it arrived in time.
     pub(super) fn lease_time(&self, now: Instant) -> LogTime {
         let time = self.holder_time(now);
-        self.evaluations.backlog_since().map_or(time, |since| time.min(self.time_at(since)))
+        let held_up_since = self.held_up.as_ref().and_then(|held_up| held_up.since());
+        earlier(self.evaluations.backlog_since(), held_up_since).map_or(time, |since| time.min(self.time_at(since)))
+    }
+
+    /// Records a request that waits before it is appended. A confirmation that has arrived in time stays in time.
+    pub(super) fn record_delay(&mut self, state: &State, now: Instant, key: WaiterKey, request: &Request<'_>) {
+        let Ok(command) = Command::decode(request.command) else { return };
+        let deadline = state.confirmation_deadline(request.slot, &command.executed());
+        if let Some(deadline) = deadline.filter(|deadline| self.holder_time(now) < *deadline) {
+            self.outages.tracking.get_or_insert_default().limits.add_request(key, LogTime(deadline.0 - 1));
+        }
     }
 }
 
@@ -225,8 +249,10 @@ impl Leading<'_> {
         }
         let counted = COUNTED + 2 * shared.settings.round_trip();
         let mut waits_since = self.record_waits(now);
+        let limit = self.time_limit();
         if self.leader.outages.is_due(now) {
-            let is_stalled = waits_since.is_some_and(|since| since.saturating_add(counted) <= now);
+            let is_stalled = waits_since.is_some_and(|since| since.saturating_add(counted) <= now)
+                || limit.is_some_and(|limit| limit <= self.leader.holder_time(now));
             // A tick would keep the group from draining, or make a script start again.
             let may_append = !self.leader.is_closing && !self.leader.evaluations.is_suspended();
             if is_stalled || !may_append || self.log_outage(shared, now).is_err() {
@@ -237,11 +263,19 @@ impl Leading<'_> {
             }
             waits_since = self.record_waits(now);
         }
-        let stop = waits_since.unwrap_or(now).saturating_add(counted).max(now);
+        let limit = limit.and_then(|limit| self.leader.instant_of(limit));
+        let stop = waits_since.unwrap_or(now).saturating_add(counted);
+        let stop = limit.map_or(stop, |limit| limit.min(stop)).max(now);
         let deadline = self.replica.state.next_deadline().and_then(|at| self.leader.instant_of(at));
-        let alarm = earlier(deadline, self.leader.next_tick(self.replica)).filter(|_| waits_since.is_none());
+        let alarm = earlier(deadline, self.leader.next_tick(self.replica)).filter(|_| waits_since.or(limit).is_none());
         let due = alarm.map_or(stop, |alarm| alarm.saturating_add(counted).max(stop));
         self.leader.outages.expect_progress(Horizon { stop, due });
+    }
+
+    /// Returns the logged time that must not pass yet.
+    fn time_limit(&mut self) -> Option<LogTime> {
+        let Leader { outages, waiting, .. } = &mut *self.leader;
+        outages.tracking.as_mut()?.limits.earliest(self.replica.applied.index, |key| waiting.get(key).is_some())
     }
 
     /// Returns when the oldest thing that holds up renewals last made progress.

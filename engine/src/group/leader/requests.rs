@@ -350,7 +350,8 @@ impl Leading<'_> {
         if self.append_request(shared, now, (request, &command), &entry).is_err() {
             return Ok(Submitted::LogFull);
         }
-        self.leader.outages.record_write(self.replica.log.last(), &command);
+        let at = (request.slot, self.leader.stamped);
+        self.leader.outages.record_write(&self.replica.state, self.replica.log.last(), at, &command);
         if pads {
             let Leader { paddings, uncommitted, .. } = &mut *self.leader;
             paddings.record(uncommitted, [applied, self.replica.log.last()], &command);

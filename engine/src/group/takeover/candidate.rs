@@ -469,7 +469,12 @@ impl Group {
                 if pads {
                     leader.paddings.record(&mut leader.uncommitted, [applied, entry.id().index], &write);
                 }
-                leader.outages.record_write(entry.id().index, &write);
+                leader.outages.record_write(
+                    &self.replica.state,
+                    entry.id().index,
+                    (entry.slot(), entry.time()),
+                    &write,
+                );
                 leader.record_inherited_switch(entry.id().index, &write);
                 leader.expiry.record_write(&self.replica.state, entry.id().index, (entry.slot(), entry.time()), &write);
             }

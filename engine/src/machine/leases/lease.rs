@@ -391,6 +391,17 @@ pub(in crate::machine) fn holder_with<'a>(
     held_of(leases.get(slot, name)).filter(|held| held.token == token).map(|held| held.holder.as_bytes())
 }
 
+/// Returns for how many nanoseconds a write grants or renews a lease; the least, if it renews several.
+pub(in crate::machine) fn renewed_for(leases: &Table<Lease>, slot: Slot, write: &Command<'_>) -> Option<u64> {
+    if write.op == Op::LeaseRenew {
+        return leases.owned_by(write.value).filter_map(|(.., lease)| Some(lease.held.as_ref()?.ttl)).min();
+    }
+    let verb = LeaseVerb::of(write).filter(|_| write.op == Op::Lease)?;
+    let renews = matches!(verb, LeaseVerb::Grant | LeaseVerb::Stage | LeaseVerb::KeepAlive | LeaseVerb::Transfer);
+    let given = u64::try_from(write.number).ok().filter(|ttl| *ttl > 0);
+    given.or_else(|| Some(held_of(leases.get(slot, write.key))?.ttl)).filter(|_| renews)
+}
+
 /// Whether the arguments of a command about a lease are within their bounds.
 pub(super) fn is_valid(command: &Command<'_>) -> bool {
     let ttl_range = nanos(LEASE_TTL_MIN)..=nanos(LEASE_TTL_MAX);

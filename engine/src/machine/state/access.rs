@@ -14,7 +14,7 @@ use crate::machine::keys::kv::{Moment, Relocation, deadline_after};
 use crate::machine::leases::lease::{self, LeaseVerb};
 use crate::machine::leases::lease_end;
 use crate::machine::leases::staged::{self, Staged};
-use crate::machine::pending::WaitingList;
+use crate::machine::pending::{self, PendingVerb, WaitingList};
 use crate::machine::proposed;
 use crate::machine::watches::WatchTable;
 
@@ -39,6 +39,17 @@ impl State {
     pub(crate) fn proven_holder(&self, slot: Slot, command: &Command<'_>) -> Option<Vec<u8>> {
         let (carried, inner) = Carried::read(command).filter(|_| command.op == Op::Carry)?;
         lease::holder_with(&self.leases.table, (slot, inner.key), carried.fence?).map(<[u8]>::to_vec)
+    }
+
+    /// Returns for how many nanoseconds an executed write grants or renews a lease; the least, if it renews several.
+    pub(crate) fn renewed_for(&self, slot: Slot, write: &Command<'_>) -> Option<u64> {
+        lease::renewed_for(&self.leases.table, slot, write)
+    }
+
+    /// Returns the deadline of the pending request that an executed command confirms.
+    pub(crate) fn confirmation_deadline(&self, slot: Slot, command: &Command<'_>) -> Option<LogTime> {
+        let is_confirmation = command.op == Op::Pending && PendingVerb::of(command) == Some(PendingVerb::Confirm);
+        is_confirmation.then(|| pending::deadline_of(self.module(), slot, command)).flatten()
     }
 
     /// Ends every lease as if it had expired.
