@@ -159,6 +159,11 @@ impl Shared {
         self.connected.iter().find(|peer| peer.node == node).map(|peer| peer.incarnation)
     }
 
+    /// Whether a peer is known to have stopped responding. One that hangs keeps its connections.
+    pub(crate) fn is_down(&self, node: NodeId) -> bool {
+        self.links.is_silent(node) || self.fanout.distances().is_lost(node)
+    }
+
     pub(crate) fn is_connected(&self, peer: ReplicaId) -> bool {
         self.connected.contains(&peer)
     }

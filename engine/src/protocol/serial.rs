@@ -74,6 +74,10 @@ impl SenderId {
         self.0 & 1 == 1
     }
 
+    pub(crate) fn node(self) -> NodeId {
+        NodeId(u16::try_from(self.0 >> 32).unwrap_or(u16::MAX))
+    }
+
     pub(crate) fn is_on(self, node: NodeId) -> bool {
         self.0 >> 32 == u64::from(node.0)
     }

@@ -385,6 +385,37 @@ fn a_lease_granted_to_a_client_of_a_lost_node_is_released() {
     granted(&b.ask(&["LEASE.GRANT", "job", "B", "PX", "1000", "WAIT", "60000"]));
 }
 
+#[test]
+fn the_waiters_of_a_hung_node_are_passed_over() {
+    let cluster = Cluster::start(&quick_failover());
+    // The status shows only a member that has caught up as lost.
+    cluster.wait_for_member(1, 3);
+    let mut holder = cluster.connect(1);
+    let token = granted(&holder.ask_line("LEASE.GRANT job A PX 600000"));
+    let mut waiters = [3, 3, 2].map(|node| cluster.connect(node));
+    for (count, waiter) in (1..).zip(&mut waiters) {
+        waiter.send(&["LEASE.GRANT", "job", &format!("waiter {count}"), "PX", "600000", "WAIT", "600000"]);
+        until("it waits at the leader", || (cluster.status(1).groups[0].waiting >= count).then_some(()));
+    }
+    cluster.node(3).pause();
+    until("node 3 is down", || {
+        let group = cluster.try_status(1)?.groups.into_iter().next()?;
+        (group.lost.contains(&3) || !group.members.contains(&3)).then_some(())
+    });
+    assert_eq!(holder.ask(&["LEASE.RELEASE", "job", "FENCE", &token]), Reply::Int(1));
+    let next = until("it is granted", || Some(holder.ask_line("LEASE.TTL job")).filter(|lease| *lease != Reply::Nil));
+    assert_eq!(text(&field(&next, "holder")), "waiter 3");
+
+    // Those that were passed over go on waiting once their node is back.
+    let [first, second, live] = &mut waiters;
+    let token = granted(&live.receive());
+    cluster.node(3).resume();
+    cluster.wait_for_rejoin(3);
+    assert_eq!(live.ask(&["LEASE.RELEASE", "job", "FENCE", &token]), Reply::Int(1));
+    let next = until("it is granted", || Some(holder.ask_line("LEASE.TTL job")).filter(|lease| *lease != Reply::Nil));
+    granted(&if text(&field(&next, "holder")) == "waiter 1" { first } else { second }.receive());
+}
+
 fn two_of_three_approve_a_claim_and_the_third_is_recorded_as_late(cluster: &Cluster) {
     let mut desks = [1, 2, 3].map(|node| cluster.connect(node));
     let submitted = ask(&mut desks[0], "WAITLIST.SUBMIT {claim:7} 7 hail NEED 2 OF fin,pol,appr PX 600000");

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use super::NewEntry;
 use super::applying::ANSWER_BYTES_PER_TURN;
-use super::wait_queues::{Awaited, Call, NodeFacts, Share, is_unblocked};
-use crate::base::ids::{LogIndex, Slot};
+use super::wait_queues::{Awaited, Call, NodeFacts, Reach, Share, is_unblocked};
+use crate::base::ids::{LogIndex, NodeId, Slot};
 use crate::base::planted;
 use crate::base::scheduler::{Backlog, Job};
 use crate::base::time::Instant;
@@ -278,8 +278,12 @@ impl Leading<'_> {
         let group = self.config.group;
         let key = loop {
             let first = self.leader.wait_queues.first(&lease).and_then(|key| self.leader.waiting.get(key));
-            let is_fenced = first.is_some_and(|waiter| shared.serials.is_fenced(group, waiter.token));
-            match self.leader.wait_queues.call_first(&lease, is_fenced) {
+            let is_gone = first.is_some_and(|waiter| {
+                let serial = shared.serials.of(waiter.token);
+                shared.serials.is_fenced(group, waiter.token)
+                    || (serial.is_some() && shared.is_down(serial.sender().node()))
+            });
+            match self.leader.wait_queues.call_first(&lease, is_gone) {
                 Some(Call::Append(key)) => break key,
                 Some(Call::Refuse(key)) => {
                     let refusal = Refusal::NotLeader { group, leader: shared.me.node };
@@ -366,5 +370,11 @@ impl BlockingRead<'_> {
 }
 
 fn node_facts(shared: &Shared, now: Instant) -> NodeFacts<'_> {
-    NodeFacts { now, settings: &shared.settings, me: shared.me.node, connected: &shared.connected }
+    NodeFacts { now, settings: &shared.settings, nodes: shared }
+}
+
+impl Reach for Shared {
+    fn reaches(&self, node: NodeId) -> bool {
+        node == self.me.node || (self.connected(node).is_some() && !self.is_down(node))
+    }
 }

@@ -3,7 +3,7 @@
 //! The queues are not replicated. When a lease may be free, the leader *calls* the first waiter by appending its
 //! request. If the lease turns out to be taken when that entry is applied, the waiter returns to its old position.
 //! Waiters thus get a lease in arrival order, and it runs from the grant. On a leader change, queued requests are
-//! refused without effect, and are retried at the new leader.
+//! refused without effect, and are retried at the new leader. So is, at its turn, a request whose node is down.
 //!
 //! # Invariants
 //! *Single reply*: a request is queued or called, never both. A decision that names a waiter also removes it from its queue.
@@ -36,7 +36,7 @@ use crate::util::lazy_box::Empty;
 use rechecks::Rechecks;
 use reservations::Reservations;
 
-pub(super) use reservations::NodeFacts;
+pub(super) use reservations::{NodeFacts, Reach};
 pub(super) use shares::Share;
 
 /// The wait queues of one group's leader.
@@ -96,12 +96,12 @@ impl WaitQueues {
         is_requesters.map_or_else(|| self.queues.contains_key(lease), |is_requesters| !is_requesters)
     }
 
-    /// Decides on the [first](Self::first) waiter for a lease that may be free. `is_fenced` says whether its sender has
-    /// already been told that the request was not executed.
-    pub(super) fn call_first(&mut self, lease: &Awaited, is_fenced: bool) -> Option<Call> {
-        let key = *self.queues.get(lease).filter(|queue| is_fenced || queue.called == 0)?.waiting.first()?;
+    /// Decides on the [first](Self::first) waiter for a lease that may be free. `is_gone` says whether its node is
+    /// down, or has already been told that the request was not executed.
+    pub(super) fn call_first(&mut self, lease: &Awaited, is_gone: bool) -> Option<Call> {
+        let key = *self.queues.get(lease).filter(|queue| is_gone || queue.called == 0)?.waiting.first()?;
         self.remove(key);
-        Some(if is_fenced { Call::Refuse(key) } else { Call::Append(key) })
+        Some(if is_gone { Call::Refuse(key) } else { Call::Append(key) })
     }
 
     /// Records that a lease request has been appended at `index`.

@@ -19,6 +19,8 @@ pub(crate) struct Distances {
     round_trips: FlatMap<NodeId, Duration>,
     near: Vec<NodeId>,
     down: Vec<NodeId>,
+    /// Those of `down` that other nodes still reach.
+    cut: Vec<NodeId>,
     is_cut_off: bool,
 }
 
@@ -36,6 +38,7 @@ impl Distances {
             round_trips: effective.filter(|(_, took)| !took.is_zero()).collect(),
             near: near.map(|(node, _)| *node).collect(),
             is_cut_off: 2 * down.len() > links.len(),
+            cut: down.iter().copied().filter(|node| topology.is_cut(own, *node)).collect(),
             down,
         }
     }
@@ -63,6 +66,11 @@ impl Distances {
     #[inline]
     pub(crate) fn is_down(&self, node: NodeId) -> bool {
         self.down.contains(&node)
+    }
+
+    /// Whether a peer cannot be reached, neither directly nor through other nodes.
+    pub(crate) fn is_lost(&self, node: NodeId) -> bool {
+        self.is_down(node) && !self.cut.contains(&node)
     }
 
     /// Whether this node and the peers that it reaches are no majority.

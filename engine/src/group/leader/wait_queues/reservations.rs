@@ -9,7 +9,7 @@
 //!
 //! # Time and units
 //! The leader's monotonic clock. A CPU that lets a request wait for a twentieth of `request_timeout` and two round trips loses
-//! all its reservations in the group. Those of a node without a connection do not count.
+//! all its reservations in the group. Those of a node that is down or has no connection do not count.
 //!
 //! # Bounds
 //! `waiters_max` per group. Further reads reserve nothing. A request yields to at most [`CHECKED_MAX`] reservations.
@@ -17,7 +17,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::ids::{NodeId, ReplicaId, Slot};
+use crate::base::ids::{NodeId, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
 use crate::config::Settings;
@@ -57,15 +57,18 @@ struct Reservation {
 pub(in crate::group) struct NodeFacts<'a> {
     pub(in crate::group) now: Instant,
     pub(in crate::group) settings: &'a Settings,
-    pub(in crate::group) me: NodeId,
-    pub(in crate::group) connected: &'a [ReplicaId],
+    pub(in crate::group) nodes: &'a dyn Reach,
+}
+
+/// Tells which nodes can act on a reply.
+pub(in crate::group) trait Reach {
+    fn reaches(&self, node: NodeId) -> bool;
 }
 
 impl NodeFacts<'_> {
-    /// Whether a reservation has not expired, and its holder is connected.
+    /// Whether a reservation has not expired, and its holder can be reached.
     fn counts(&self, holder: Holder, reservation: &Reservation) -> bool {
-        reservation.until > self.now
-            && (holder.node == self.me || self.connected.iter().any(|peer| peer.node == holder.node))
+        reservation.until > self.now && self.nodes.reaches(holder.node)
     }
 
     /// Returns when a holder that is expected to act now has taken too long.
@@ -209,7 +212,7 @@ impl Reservations {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::{CpuId, Incarnation};
+    use crate::base::ids::CpuId;
     use crate::config::Config;
     use crate::machine::answer::AnswerSink;
     use crate::machine::collections::find;
@@ -219,7 +222,12 @@ mod tests {
     const MS: u64 = 1_000_000;
     const LOCAL: Holder = Holder { node: NodeId(1), cpu: CpuId(0), queue: 0 };
     const REMOTE: Holder = Holder { node: NodeId(2), ..LOCAL };
-    const CONNECTED: &[ReplicaId] = &[ReplicaId { node: NodeId(2), incarnation: Incarnation(1) }];
+
+    impl<const N: usize> Reach for [NodeId; N] {
+        fn reaches(&self, node: NodeId) -> bool {
+            self.contains(&node)
+        }
+    }
 
     /// A holder has 50 ms to use a share, and may delay a request for 250 ms.
     fn settings() -> Settings {
@@ -227,7 +235,7 @@ mod tests {
     }
 
     fn at(settings: &Settings, ms: u64) -> NodeFacts<'_> {
-        NodeFacts { now: Instant(ms * MS), settings, me: LOCAL.node, connected: CONNECTED }
+        NodeFacts { now: Instant(ms * MS), settings, nodes: &[LOCAL.node, REMOTE.node] }
     }
 
     fn command(name: &str, args: &[&str]) -> Encoded {
@@ -320,7 +328,7 @@ mod tests {
     #[test]
     fn an_expired_or_disconnected_holder_delays_nothing() {
         let settings = &settings();
-        for facts in [at(settings, 1250), NodeFacts { connected: &[], ..at(settings, 0) }] {
+        for facts in [at(settings, 1250), NodeFacts { nodes: &[LOCAL.node], ..at(settings, 0) }] {
             let all = &mut reserved(settings, &[(REMOTE, &[1])]);
             assert!(!delays_pop(all, &facts, true));
             assert!(!concerns_pop(all));
