@@ -17,6 +17,8 @@ pub mod keyspace;
 pub mod long_turns;
 mod network;
 pub mod operation;
+#[doc(hidden)]
+pub mod passwords;
 pub mod planner;
 pub mod rates;
 pub mod record;

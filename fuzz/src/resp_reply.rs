@@ -372,9 +372,6 @@ impl ServerView for Server {
     fn password(&self) -> Option<Password> {
         self.password
     }
-    fn set_password(&mut self, password: Option<Password>) {
-        self.password = password;
-    }
     fn visit_clients(&self, visit: &mut dyn FnMut(&ClientRecord)) {
         visit(&ClientRecord::new(1, "127.0.0.1:40001".to_owned(), "127.0.0.1:7400".to_owned(), self.now_us));
     }

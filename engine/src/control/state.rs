@@ -28,6 +28,7 @@ mod groups;
 mod machines;
 mod membership;
 mod nodes;
+mod password;
 mod placement;
 mod quorums;
 mod restored;
@@ -47,6 +48,7 @@ use crate::control::balance::Order;
 use crate::control::journal::{Event, Journal};
 use crate::control::keyspace::Keyspace;
 use crate::control::operation::{Decision, Left, Outcome, Refusal};
+use crate::control::passwords::Passwords;
 use crate::control::record::{ChangeKind, News, Record};
 use crate::control::roster::{NODES_MAX, Roster, Unwelcome};
 use crate::control::upgrade::VERSION_KEY;
@@ -86,6 +88,8 @@ pub struct State {
     off: BTreeSet<ReplicaId>,
     journal: Journal,
     roster: Roster,
+    #[serde(default, skip_serializing_if = "Passwords::is_empty")]
+    passwords: Passwords,
     /// What has ended the log: the core node whose store is replaced, and the number of the new one.
     replaced: Option<(NodeId, u64)>,
     /// Omitted at version 1, so that old and new builds write the same snapshots.
@@ -302,6 +306,7 @@ impl State {
             off: BTreeSet::new(),
             journal: Journal::default(),
             roster: Roster::default(),
+            passwords: Passwords::default(),
             replaced: None,
             feature_version: FeatureVersion::V1,
             quorum_config: None,
@@ -567,6 +572,7 @@ impl State {
         }
         let outcome = match decision {
             _ if let Some(outcome) = self.try_change_membership(caller.node, decision, happened) => outcome,
+            _ if let Some(outcome) = self.try_change_password(caller.node, decision, happened) => outcome,
             Decision::AcceptLoss(losses) => self.accept_losses(losses, happened),
             Decision::Set { key, value, .. } if key == VERSION_KEY && !self.try_finalize(value) => {
                 Outcome::Refused(Refusal::Overtaken)

@@ -36,7 +36,7 @@ use std::ops::ControlFlow;
 use quorate_engine::machine::strings::parse_integer;
 
 #[doc(hidden)]
-pub use acl::{described, shown_rule, write_user};
+pub use acl::{default_password, described, shown_rule, write_user};
 #[doc(hidden)]
 pub use hello::{DEFAULT_USER, REDIS_VERSION};
 pub use password::Password;

@@ -47,7 +47,7 @@ use std::time::Duration;
 use crossbeam::atomic::AtomicCell;
 use crossbeam::utils::CachePadded;
 use dashmap::{DashMap, DashSet};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use quorate_client::wire::Audience;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, GroupId, NodeId, ReplicaId};
@@ -96,8 +96,6 @@ pub(crate) struct Shared {
     pub(crate) logged_restarts: DashMap<NodeId, ReplicaId>,
     /// The keyspace notifications that this node sends.
     pub key_events: AtomicCell<key_events::Selection>,
-    /// The password of RESP clients.
-    pub password: RwLock<Option<Password>>,
     /// The users besides `default`.
     pub users: Directory,
     /// The user of each RESP client that is not `default`.
@@ -114,7 +112,7 @@ pub(crate) struct Shared {
     pub slow_log: SlowLog,
     /// Turns that took long.
     pub stalls: stalls::Stalls,
-    /// TLS and the cluster secret.
+    /// TLS, the cluster secret and the password.
     pub security: Arc<Security>,
     /// The ids of clients to disconnect.
     pub kills: Mutex<Vec<u64>>,
@@ -179,9 +177,6 @@ impl Shared {
             connected_cpus: AtomicUsize::new(0),
             logged_restarts: DashMap::new(),
             key_events: AtomicCell::new(key_events::Selection::ALL),
-            password: RwLock::new(
-                facts.settings.security().requirepass.as_ref().map(|secret| Password::new(secret.expose().as_bytes())),
-            ),
             users: Directory::default(),
             client_users: DashMap::new(),
             client_databases: DashMap::new(),
@@ -223,6 +218,11 @@ impl Shared {
             http: CachePadded::default(),
             counters: bells.iter().map(|_| CachePadded::default()).collect(),
         }
+    }
+
+    /// Returns the password of the user `default`.
+    pub(crate) fn password(&self) -> Option<Password> {
+        self.security.keyring().password()
     }
 
     /// Returns the cluster's feature version as known here. It gates what this node proposes and sends.

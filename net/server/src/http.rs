@@ -36,7 +36,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::config::http::{HttpSettings, is_loopback_host};
+use crate::config::http::HttpSettings;
 use crate::context::Shared;
 use crate::context::facts::Facts;
 use crate::web::{self, Acceptor, Service, tls};
@@ -85,11 +85,6 @@ pub(crate) fn start(
             "the limit on open files allows {readers_max} HTTP readers, but http.readers_max is {}; raise the limit \
              (ulimit -Hn, or LimitNOFILE= in the service)",
             settings.readers_max
-        );
-    }
-    if !settings.allows_anonymous && shared.password.read().is_none() {
-        tracing::warn!(
-            "listen.http has no password, and cannot recognize every proxy; set security.requirepass before you put one in front"
         );
     }
     let head_bytes_max = HEAD_BYTES + 2 * CURSOR_BYTES_PER_PARTITION * usize::from(facts.settings.cluster().partitions);
@@ -160,27 +155,17 @@ impl Gateway {
 
     fn admit(&self, head: &Head, remote: SocketAddr) -> Result<(Query, Login), Refusal> {
         let (query, credentials) = head.query()?;
-        let is_anonymous = credentials.user.is_none() && self.shared.password.read().is_none();
+        let is_anonymous = credentials.user.is_none() && self.shared.password().is_none();
         // A site that points its own name at 127.0.0.1 (DNS rebinding) sends no `Origin`.
         if is_anonymous && !head.host().is_none_or(|host| self.settings.allows_host(host)) {
             return Err(Refusal::forbidden("unknown Host; use localhost, or add the site to http.origins"));
         }
-        let login = Login::new(&self.shared, (credentials, self.anonymous(head, remote)), &query.prefix, remote)?;
+        let anonymous = if self.settings.allows_anonymous { Anonymous::Allowed } else { Anonymous::Refused };
+        let login = Login::new(&self.shared, (credentials, anonymous), &query.prefix, remote)?;
         if self.hub.reader_count() >= self.readers_max {
             return Err(Refusal::unavailable("too many readers; try another node, or raise http.readers_max"));
         }
         Ok((query, login))
-    }
-
-    fn anonymous(&self, head: &Head, remote: SocketAddr) -> Anonymous {
-        let is_local = remote.ip().to_canonical().is_loopback() && head.host().is_none_or(is_loopback_host);
-        if self.settings.allows_anonymous {
-            Anonymous::Allowed
-        } else if is_local && !head.shows_proxy() {
-            Anonymous::UnlessUsersExist
-        } else {
-            Anonymous::Refused
-        }
     }
 
     fn refuse(&self, head: &Head, refusal: &Refusal) -> String {

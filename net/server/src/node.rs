@@ -40,6 +40,7 @@ use crate::cpu::Link;
 use crate::http;
 use crate::io::clock;
 use crate::io::random::random_id;
+use crate::io::security::keyring::KeyringError;
 use crate::io::transport::{
     self, Address, Choice, IoChoice, ListenError, ListenOptions, OpenError, Outbox, Remote, TransportSettings,
 };
@@ -161,6 +162,9 @@ pub enum StartError {
     /// A file of `[tls]` cannot be used.
     #[error("cannot set up [tls]: {0}")]
     Tls(#[from] TlsError),
+    /// The file with the cluster's password and key cannot be read.
+    #[error(transparent)]
+    Keyring(#[from] KeyringError),
     /// It has founded a cluster by itself, and a member of an earlier one has reached it.
     #[error(
         "this node has founded a second cluster beside the members of an earlier one; start it with its original \
@@ -248,6 +252,7 @@ impl Node {
         let (sink_queue, receiver) = facts.settings.sink().map(|_| SinkQueue::new(facts.cpu_count)).unzip();
         let shared = Arc::new(Shared::new(&facts, &bells, sink_queue));
         shared.security.load()?;
+        shared.security.keyring().open(&facts.settings)?;
         // The log memory is touched now. A cluster that serves may have other nodes on these processors.
         if birth != Birth::Create {
             huge_pages::disable();

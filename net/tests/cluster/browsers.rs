@@ -21,7 +21,7 @@ use source::Source;
 const ORIGIN: &str = "https://scores.example";
 
 fn start(shape: Shape) -> Cluster {
-    Cluster::start(&shape.set("http", "origins", format!("['{ORIGIN}']")))
+    Cluster::start(&shape.set("http", "anonymous", true).set("http", "origins", format!("['{ORIGIN}']")))
 }
 
 fn metric(cluster: &Cluster, name: &str) -> f64 {

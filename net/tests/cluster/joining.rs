@@ -216,7 +216,7 @@ fn wait_until_up(cluster: &Cluster, at: u16, count: usize) {
 }
 
 #[test]
-fn a_node_joins_only_with_the_password_and_a_member_may_change_its_own() {
+fn a_node_joins_only_with_the_password() {
     let mut cluster = Cluster::start(&shape(3).password("the-right-one"));
     let other = ["--set", "security.requirepass=another-one"];
     let log = failed_start(&mut cluster, 2, &other);
@@ -228,7 +228,7 @@ fn a_node_joins_only_with_the_password_and_a_member_may_change_its_own() {
     until("the core has grown", || String::from_utf8_lossy(&status()).contains("(core 1, groups 1)").then_some(()));
     cluster.node_mut(3).kill();
     wait_until_up(&cluster, 1, 2);
-    cluster.node_mut(3).start_with(&other);
+    cluster.node_mut(3).start_with(&[]);
     wait_until_up(&cluster, 1, 3);
 }
 

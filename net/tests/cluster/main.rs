@@ -69,6 +69,7 @@ mod one_server;
 mod operator;
 mod order_book;
 mod panics;
+mod password;
 mod planned_stop;
 mod promises;
 mod publishing;

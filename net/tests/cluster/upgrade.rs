@@ -3,6 +3,7 @@
 mod from_version_2;
 mod large_keys;
 mod machines;
+mod password;
 mod since_version_3;
 
 use std::fs::{self, File};

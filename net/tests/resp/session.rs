@@ -421,7 +421,7 @@ fn settings_are_read_and_changed() {
 }
 
 #[test]
-fn default_user_is_described_and_its_password_changed() {
+fn default_user_is_described_and_a_change_of_its_password_forwarded() {
     let mut connection = connected();
     let digest = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
     let rest = "$8|commands|$5|+@all|$4|keys|$2|~*|$8|channels|$2|&*|$9|selectors|*0|";
@@ -435,20 +435,19 @@ fn default_user_is_described_and_its_password_changed() {
                 &format!("*12|$5|flags|*3|$2|on|$6|nopass|$16|sanitize-payload|$9|passwords|*0|{rest}"),
             ),
             ("ACL GETUSER absent", "$-1|"),
-            ("ACL SETUSER default on >abc ~* &* +@all", "+OK|"),
-            (
-                "ACL GETUSER default",
-                &format!("*12|$5|flags|*2|$2|on|$16|sanitize-payload|$9|passwords|*1|$64|{digest}|{rest}"),
-            ),
-            ("AUTH abc", "+OK|"),
-            ("ACL SETUSER default nopass", "+OK|"),
-            (&format!("ACL SETUSER default #{digest}"), "+OK|"),
-            ("AUTH abc", "+OK|"),
+            ("ACL SETUSER default on ~* &* +@all", "+OK|"),
             ("ACL SETUSER other on", "-ERR only the user 'default' exists so far|"),
         ],
     );
+    for change in ["ACL SETUSER default on >abc", "ACL SETUSER default nopass", "CONFIG SET RequirePass abc"] {
+        assert!(matches!(connection.outcome(change), Outcome::Forward { .. }), "{change}");
+    }
     assert!(connection.say("ACL SETUSER default >x -@all").starts_with("-ERR Error in ACL SETUSER modifier '-@all'"));
-    assert_eq!(connection.say("AUTH abc"), "+OK|", "a refused change changes nothing");
+    assert!(connection.say("CONFIG SET save 1 requirepass x").contains("in a command of its own"));
+
+    let described = format!("*12|$5|flags|*2|$2|on|$16|sanitize-payload|$9|passwords|*1|$64|{digest}|{rest}");
+    let mut connection = Connection::new(FakeServer::with_password("abc"));
+    expect(&mut connection, &[("AUTH abc", "+OK|"), ("ACL GETUSER default", &described)]);
 }
 
 #[test]

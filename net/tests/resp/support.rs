@@ -62,10 +62,6 @@ impl ServerView for FakeServer {
         self.password
     }
 
-    fn set_password(&mut self, password: Option<Password>) {
-        self.password = password;
-    }
-
     fn visit_clients(&self, visit: &mut dyn FnMut(&ClientRecord)) {
         self.clients.iter().for_each(visit);
     }

@@ -27,7 +27,11 @@ fn the_admin_port_serves_metrics() {
 
 #[test]
 fn a_browser_gets_a_snapshot_from_the_feed() {
-    let cluster = Cluster::start(&Shape::one().small_log().set("http", "origins", "['https://scores.example']"));
+    let cluster = Cluster::start(&Shape::one().small_log().set("http", "anonymous", true).set(
+        "http",
+        "origins",
+        "['https://scores.example']",
+    ));
     assert_eq!(cluster.connect(1).ask_line("SET match:1 2-0"), Reply::ok());
     assert_response_contains(&cluster.http(1), "/feed?prefix=match%3A&from=snapshot", "\"2-0\"");
 }

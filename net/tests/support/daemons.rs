@@ -443,6 +443,13 @@ impl Cluster {
         Resp::connect(&self.resp(id))
     }
 
+    /// As [`Cluster::connect`], with the password of the shape.
+    pub(crate) fn log_in(&self, id: u16) -> Resp {
+        let mut resp = self.connect(id);
+        self.password.into_iter().for_each(|password| drop(resp.ask(&["AUTH", password])));
+        resp
+    }
+
     /// Returns the options of a native client of one node, with long timeouts.
     pub(crate) fn client(&self, id: u16) -> ClientOptions {
         ClientOptions {

@@ -107,7 +107,7 @@ impl Written {
     /// Reads everything back through a node.
     pub(crate) fn assert_held(&self, cluster: &Cluster, node: u16) {
         let names: Vec<String> = (0..self.keys.len()).map(key).collect();
-        let replies = cluster.connect(node).pipeline(names.iter().map(|name| vec!["GET", name]));
+        let replies = cluster.log_in(node).pipeline(names.iter().map(|name| vec!["GET", name]));
         self.check(&replies, u64::MAX);
     }
 

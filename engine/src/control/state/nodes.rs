@@ -143,6 +143,7 @@ impl State {
         self.clear_health(node);
         self.roster.remove(node);
         self.membership.remove(node);
+        self.passwords.remove(node);
         self.keyspace.delete(&zone_key(node), None).expect("no version is expected");
         self.keyspace.delete(&declaration_key(node), None).expect("no version is expected");
         happened.push(Event::NodeRemoved { node });

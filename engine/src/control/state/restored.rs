@@ -46,6 +46,7 @@ impl State {
         state.forget_cutovers();
         state.keyspace.jump();
         state.roster.jump();
+        state.passwords.jump(JUMP);
         state.membership.jump();
         state.journal.jump();
         state.journal.record(at_ms, Event::CoreRestored { by });

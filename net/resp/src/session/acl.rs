@@ -3,7 +3,7 @@
 use super::hello::DEFAULT_USER;
 use super::{AclLogRecord, Call, Password, Reply, parse_integer};
 use crate::table::Categories;
-use crate::{Encoder, ReplyBuffer};
+use crate::{Args, Encoder, ReplyBuffer};
 
 pub(crate) fn who_am_i(Call { session, out, .. }: Call<'_, '_>) {
     out.bulk(session.user().map_or(DEFAULT_USER, str::as_bytes));
@@ -88,32 +88,35 @@ pub fn shown_rule(rule: &[u8]) -> &[u8] {
     &rule[..if is_secret { 1 } else { rule.len().min(RULE_BYTES_SHOWN) }]
 }
 
-/// `ACL SETUSER username [rule ...]` for the default user. Only its password can change; other rules are accepted only
-/// if they have no effect. Nothing changes unless all rules are valid.
+/// `ACL SETUSER username [rule ...]`. Only the password of the default user can change; its other rules are accepted only
+/// if they have no effect. A change concerns the whole cluster, so it is forwarded.
 pub(crate) fn set_user(Call { args, view, out, outcome, .. }: Call<'_, '_>) {
     if &args[2] != DEFAULT_USER && view.has_users() {
         *outcome = None;
-        return;
     } else if &args[2] != DEFAULT_USER {
-        return out.error("ERR only the user 'default' exists so far");
+        out.error("ERR only the user 'default' exists so far");
+    } else if let Some(rule) = args.skip(3).iter().find(|rule| change_for(rule).is_none()) {
+        out.error_bytes(&[
+            b"ERR Error in ACL SETUSER modifier '",
+            shown_rule(rule),
+            b"': Syntax error, or not supported: only the password of the default user can change; to lock it, set one that nobody else knows",
+        ]);
+    } else if args.skip(3).iter().all(|rule| matches!(change_for(rule), Some(Change::Nothing))) {
+        out.ok();
+    } else {
+        *outcome = None;
     }
-    let mut password = view.password();
-    for rule in args.skip(3).iter() {
-        match change_for(rule) {
-            Some(Change::Nothing) => {}
-            Some(Change::Password(new)) => password = Some(new),
-            Some(Change::NoPassword) => password = None,
-            None => {
-                return out.error_bytes(&[
-                    b"ERR Error in ACL SETUSER modifier '",
-                    shown_rule(rule),
-                    b"': Syntax error, or not supported: only the password of the default user can change; to lock it, set one that nobody else knows",
-                ]);
-            }
-        }
-    }
-    view.set_password(password);
-    out.ok();
+}
+
+/// Returns the password that the rules of a forwarded `ACL SETUSER default` leave.
+#[doc(hidden)]
+#[must_use]
+pub fn default_password(rules: Args<'_>) -> Option<Password> {
+    rules.iter().filter_map(change_for).fold(None, |password, change| match change {
+        Change::Nothing => password,
+        Change::Password(new) => Some(new),
+        Change::NoPassword => None,
+    })
 }
 
 enum Change {

@@ -54,8 +54,8 @@ pub(crate) fn config_get(Call { args, view, out, .. }: Call<'_, '_>) {
     }
 }
 
-/// `CONFIG SET name value ...`: all or none.
-pub(crate) fn config_set(Call { args, view, out, .. }: Call<'_, '_>) {
+/// `CONFIG SET name value ...`: all or none. The password concerns the whole cluster, so its change is forwarded.
+pub(crate) fn config_set(Call { args, view, out, outcome, .. }: Call<'_, '_>) {
     let given = args.skip(2);
     if !given.len().is_multiple_of(2) {
         return out.error("ERR wrong number of arguments for 'config|set' command");
@@ -65,9 +65,13 @@ pub(crate) fn config_set(Call { args, view, out, .. }: Call<'_, '_>) {
         .step_by(2)
         .map(|name| String::from_utf8_lossy(&name[..name.len().min(SETTING_BYTES_MAX)]).to_ascii_lowercase())
         .collect();
+    if names == [PASSWORD_SETTING] {
+        *outcome = None;
+        return;
+    }
     let values = given.iter().skip(1).step_by(2);
     let settings: Vec<(&str, &[u8])> = names.iter().map(String::as_str).zip(values).collect();
-    match check_once(&names).and_then(|()| view.change_settings(&settings)) {
+    match check_once(&names).and_then(|()| check_local(&names)).and_then(|()| view.change_settings(&settings)) {
         Ok(()) => out.ok(),
         Err(error) => out.error_args(format_args!("{error}")),
     }
@@ -87,5 +91,14 @@ fn check_once(names: &[String]) -> Result<(), ConfigError> {
     }
 }
 
+/// The password is changed by the consistent core, which can fail after the other settings have taken effect.
+fn check_local(names: &[String]) -> Result<(), ConfigError> {
+    names.iter().find(|name| *name == PASSWORD_SETTING).map_or(Ok(()), |name| {
+        let expected = "it changes on all nodes; set it in a command of its own".to_owned();
+        Err(ConfigError::Value { name: name.clone(), expected })
+    })
+}
+
+const PASSWORD_SETTING: &str = "requirepass";
 /// No setting has a longer name.
 const SETTING_BYTES_MAX: usize = 128;

@@ -33,9 +33,6 @@ pub trait ServerView {
     /// The password of the default user. `None`: anyone may do anything.
     fn password(&self) -> Option<Password>;
 
-    /// Changes the password of the default user; connections that are open keep their rights.
-    fn set_password(&mut self, password: Option<Password>);
-
     /// Whether there can be users besides `default`. `ACL` commands about them are then forwarded.
     fn has_users(&self) -> bool {
         false

@@ -95,7 +95,11 @@ static CONFIG: &[CommandRow] = &[
         .tips(&[tips::ALL_NODES, tips::ALL_SUCCEEDED])
         .answer(server::reset_statistics),
     row("config|set", -4, ADMINISTRATION)
-        .docs("2.0.0", "O(N) in the settings given", "Changes settings until the node restarts.")
+        .docs(
+            "2.0.0",
+            "O(N) in the settings given",
+            "Changes settings until the node restarts, or the password of the whole cluster.",
+        )
         .args(&[Argument::block("data", &[Argument::string("parameter"), Argument::string("value")]).multiple()])
         .tips(&[tips::ALL_NODES, tips::ALL_SUCCEEDED])
         .answer(server::config_set),
@@ -125,11 +129,7 @@ static ACL: &[CommandRow] = &[
         ])
         .answer(acl::log),
     row("acl|setuser", -3, ADMINISTRATION)
-        .docs(
-            "6.0.0",
-            "O(N) in the rules",
-            "Creates or changes a user of the whole cluster, or the password of this node's default user.",
-        )
+        .docs("6.0.0", "O(N) in the rules", "Creates or changes a user of the whole cluster.")
         .args(&[Argument::string("username"), Argument::string("rule").optional().multiple()])
         .tips(&[tips::ALL_NODES, tips::ALL_SUCCEEDED])
         .properties(&[Property::ChangesRights])

@@ -25,9 +25,7 @@ impl HttpSettings {
             return None;
         };
         let origins = if let Some(Value::Patterns(origins)) = value(&HTTP_ORIGINS) { origins } else { Vec::new() };
-        let is_set = |key: &Key| matches!(lookup(entries, key), Some((Value::Flag(true), _)));
-        let allows_anonymous =
-            is_set(&HTTP_ANONYMOUS) || (!address.ip().is_loopback() && is_set(Key::of(KeyId::Insecure)));
+        let allows_anonymous = value(&HTTP_ANONYMOUS) == Some(Value::Flag(true));
         Some(Self { address, readers_max: usize::try_from(readers_max).ok()?, allows_anonymous, origins })
     }
 
@@ -46,13 +44,6 @@ impl HttpSettings {
             || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
             || self.origins.iter().any(is_listed)
     }
-}
-
-/// Whether a `Host` header names this machine's loopback interface.
-pub(crate) fn is_loopback_host(host: &str) -> bool {
-    let name = host_name(host);
-    name.eq_ignore_ascii_case("localhost")
-        || name.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 fn host_name(host: &str) -> &str {

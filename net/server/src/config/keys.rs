@@ -366,7 +366,7 @@ pub const KEYS: &[Key] = &[
         ("security", "requirepass"),
         Kind::Secret { bytes_max: 512 },
         Fallback::Absent("clients connect without a password, from this machine only"),
-        "client password; required to listen beyond loopback",
+        "the cluster's password, for clients and nodes; required to listen beyond loopback",
     ),
     key(
         KeyId::Insecure,

@@ -163,7 +163,7 @@ pub(super) static HTTP_ANONYMOUS: Key = named(
     ("http", "anonymous"),
     Kind::Flag,
     Fallback::Text("false"),
-    "whether a node without a password lets anyone read all keys, also through a proxy and when there are users",
+    "whether anyone may read all keys without a login, if the cluster has no password",
 );
 
 pub(super) static HTTP_ORIGINS: Key = named(

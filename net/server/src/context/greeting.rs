@@ -186,7 +186,7 @@ pub(crate) fn check_certificate(outbox: &Outbox, conn: ConnId, hello: &Hello<'_>
 /// Rejects a native client that does not present `password`, the node's current password for all client ports.
 pub(crate) fn authenticate(hello: &Hello<'_>, password: Option<Password>) -> Option<Rejection> {
     let is_wrong = hello.role == Role::Client && password.is_some_and(|password| !password.is(hello.password));
-    let text = "wrong password: give the one in security.requirepass, or the one last set on this node with CONFIG SET";
+    let text = "wrong password: give the one in security.requirepass, or the one last set with CONFIG SET";
     is_wrong.then(|| (RejectCode::WrongPassword, [0; 2], text.to_owned()))
 }
 

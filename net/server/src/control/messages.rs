@@ -14,6 +14,7 @@ use quorate_engine::control::detector::Heartbeat;
 use quorate_engine::control::founding::Founding;
 use quorate_engine::control::journal::Recorded;
 use quorate_engine::control::operation::{Operation, Outcome};
+use quorate_engine::control::passwords::Passwords;
 use quorate_engine::control::record::{Ask, News};
 use quorate_engine::control::roster::{Doors, Unwelcome};
 use quorate_engine::control::state::{MachineStatus, Resumption, State};
@@ -158,6 +159,9 @@ pub(super) enum FromCore {
         /// The cache nodes, with the same index. Absent below version 6.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         caches: Option<(u64, Vec<NodeId>)>,
+        /// Absent below version 7.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        passwords: Option<Box<Passwords>>,
     },
     /// Answers [`ToCore::Join`].
     Join(Reply),
@@ -211,6 +215,7 @@ impl FromCore {
             users: Some((index, rules_of(state))),
             machines: state.machine_status().map(|status| (index, status)),
             caches: caches_of(state),
+            passwords: Some(state.passwords()).filter(|it| !it.is_empty()).cloned().map(Box::new),
         }
     }
 

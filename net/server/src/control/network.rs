@@ -160,7 +160,7 @@ impl Network {
         let Some((node, _)) = dialled.find(|(_, link)| link.conn() == Some(conn)) else { return };
         // Only a link stands for the incarnation, which is probed when the connection closes.
         let own = own.filter(|_| self.links.get(node).and_then(Link::conn) == Some(conn));
-        if let Some(layer) = env.shared.security.dial_control(*node, *env.shared.password.read()) {
+        if let Some(layer) = env.shared.security.dial_control(*node) {
             self.outbox.add_layer(conn, layer);
         }
         if let Ok(buffer) = self.outbox.buffer(conn) {
@@ -242,7 +242,7 @@ impl Network {
         if self.inbound.len() >= INBOUND_MAX {
             return self.outbox.close(conn, Close::Now);
         }
-        let (layer, proof) = env.shared.security.accept_control(address, *env.shared.password.read());
+        let (layer, proof) = env.shared.security.accept_control(address);
         if let Some(layer) = layer {
             self.outbox.add_layer(conn, layer);
         }

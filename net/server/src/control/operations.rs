@@ -15,6 +15,8 @@ const RETRY_EVERY: Duration = Duration::from_millis(100);
 const REGISTER_ZONE_EVERY: Duration = Duration::from_secs(1);
 /// The same for a step on state machines, unless the next one differs.
 const REPEAT_MACHINE_STEP_AFTER: Duration = Duration::from_secs(1);
+/// The same for this node's configured password.
+const REPORT_PASSWORD_EVERY: Duration = Duration::from_secs(1);
 /// A balancer's order that could not be submitted in this time is outdated.
 const ORDER_VALID_FOR: Duration = Duration::from_secs(1);
 
@@ -28,6 +30,7 @@ pub(super) struct Operations {
     is_located: bool,
     grow_at: Instant,
     register_zone_at: Instant,
+    report_password_at: Instant,
     /// The last step on state machines, and when it may be repeated.
     machine_step: Option<(Operation, Instant)>,
 }
@@ -71,6 +74,14 @@ impl Operations {
 
     pub(super) fn wake_at(&self) -> Option<Instant> {
         self.in_flight.as_ref().map(|_| self.send_at)
+    }
+
+    /// Returns the operation that reports this node's configured password, if the core lacks it.
+    pub(super) fn take_password(&mut self, env: &Env) -> Option<Operation> {
+        let is_due = self.report_password_at <= env.now && env.shared.feature_version() >= FeatureVersion::V7;
+        let step = is_due.then(|| env.shared.security.keyring().next_step())??;
+        self.report_password_at = env.now.saturating_add(REPORT_PASSWORD_EVERY);
+        Some(step)
     }
 
     /// Returns the next announcement of this node's addresses. Each is made once.

@@ -105,6 +105,7 @@ pub(super) fn record(
     if let Some((index, status)) = status {
         let before = env.shared.feature_version();
         env.shared.upgrade.record(index, status);
+        env.shared.security.keyring().record_version(env.shared.feature_version());
         if env.shared.feature_version() > before {
             // An idle CPU may have to ask for the messages that leaders no longer broadcast.
             exchange.wake_cpus();

@@ -1,9 +1,10 @@
-//! Sends the users in the core's state to all nodes, and confirms a change once they enforce it.
+//! Sends the users and the password in the core's state to all nodes, and confirms a change once they enforce it.
 
 mod barrier;
 
 use std::time::Duration;
 
+use quorate_engine::control::passwords::Digest;
 use quorate_engine::control::state::State;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
@@ -24,6 +25,9 @@ pub(super) struct UserFeed {
     index: u64,
     /// The number of users and their highest version: no change leaves both as they were.
     fingerprint: (usize, u64),
+    /// The revision of the passwords at the last comparison, and the one in force.
+    revision: u64,
+    password: Option<Digest>,
     /// The index that this node has last confirmed to the core.
     confirmed: u64,
     barrier: Barrier,
@@ -38,20 +42,26 @@ impl UserFeed {
         self.barrier.deadline()
     }
 
-    /// Sends the local core's users to all nodes, if they have changed.
+    /// Sends the local core's users and passwords to all nodes, if they have changed.
     pub(super) fn publish(&mut self, env: &Env, net: &mut Network, state: Option<&State>) {
-        let Some(state) = state.filter(|state| state.journal().next() != self.index) else { return };
+        let is_new =
+            |state: &&State| (state.journal().next(), state.passwords().revision()) != (self.index, self.revision);
+        let Some(state) = state.filter(is_new) else { return };
         self.index = state.journal().next();
-        let versions = state.keyspace().users().map(|(_, stored)| stored.version);
+        let (passwords, versions) = (state.passwords(), state.keyspace().users().map(|(_, stored)| stored.version));
         let fingerprint = versions.fold((0, 0), |(count, highest), version| (count + 1, version.max(highest)));
-        if std::mem::replace(&mut self.fingerprint, fingerprint) != fingerprint {
+        let have_rights_changed = (fingerprint, passwords.current()) != (self.fingerprint, self.password.as_ref());
+        if have_rights_changed || passwords.revision() != self.revision {
             net.broadcast(&FromCore::roster(state));
+            env.shared.security.keyring().record(passwords);
             record(env, self.index, &rules_of(state));
-            if env.shared.feature_version() >= FeatureVersion::V3 {
-                let timeout = CONFIRM_WITHIN.min(env.facts.settings.limits().request_timeout / 2);
-                self.barrier.record_change(self.index, env.now.saturating_add(timeout));
-            }
         }
+        if have_rights_changed && env.shared.feature_version() >= FeatureVersion::V3 {
+            let timeout = CONFIRM_WITHIN.min(env.facts.settings.limits().request_timeout / 2);
+            self.barrier.record_change(self.index, env.now.saturating_add(timeout));
+        }
+        (self.fingerprint, self.revision, self.password) =
+            (fingerprint, passwords.revision(), passwords.current().cloned());
     }
 
     /// Reports to the core which users this node enforces.

@@ -1,4 +1,4 @@
-//! Authenticates a reader, and does so again whenever users or the node's password change.
+//! Authenticates a reader, and does so again whenever users or the password change.
 
 use std::net::SocketAddr;
 
@@ -11,8 +11,8 @@ use crate::access::in_use::RightsInUse;
 use crate::context::Shared;
 
 const COMMAND: &str = "feed.read";
-const ANONYMOUS: &str = "a login is required through a proxy or with `Connection: close`, and once the cluster has users; \
-                         add user to the URL, or set http.anonymous = true to let anyone read all keys";
+const ANONYMOUS: &str =
+    "a login is required; add user to the URL, or set http.anonymous = true to let anyone read all keys";
 
 /// Credentials that may read a prefix.
 pub(super) struct Login {
@@ -22,13 +22,10 @@ pub(super) struct Login {
     checked: Basis,
 }
 
-/// Whether a request needs no login on a node without a password.
+/// Whether a request may come without a login in a cluster without a password. Being local is not enough, since a proxy can look the same.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Anonymous {
-    /// The operator has allowed it.
     Allowed,
-    /// It seems to come from this machine, but a proxy can look the same. Users show that readers are meant to log in.
-    UnlessUsersExist,
     Refused,
 }
 
@@ -37,9 +34,7 @@ enum Basis {
     /// The index of the users.
     Users(u64),
     /// The password of `default`.
-    Password(Password),
-    /// There is no password, and this is the index of the users. A node learns them before it can read the feed.
-    Open(u64),
+    Password(Option<Password>),
 }
 
 enum Failure {
@@ -93,11 +88,10 @@ impl Login {
         let Credentials { user, password } = &self.credentials;
         let users = shared.users.newer_than(&Users::default()).unwrap_or_default();
         let Some(name) = user else {
-            return match (*shared.password.read(), self.anonymous) {
+            return match (shared.password(), self.anonymous) {
                 (Some(known), _) => known.is(password).then_some(()).ok_or(Failure::WrongPassword),
                 (None, Anonymous::Allowed) => Ok(()),
-                (None, Anonymous::UnlessUsersExist) if users.iter().len() == 0 => Ok(()),
-                (None, Anonymous::UnlessUsersExist | Anonymous::Refused) => Err(Failure::Anonymous),
+                (None, Anonymous::Refused) => Err(Failure::Anonymous),
             };
         };
         let user = users.authenticate(name, password).ok_or(Failure::WrongPassword)?;
@@ -110,7 +104,7 @@ impl Basis {
     fn of(shared: &Shared, credentials: &Credentials) -> Self {
         match credentials.user {
             Some(_) => Self::Users(shared.users.index()),
-            None => (*shared.password.read()).map_or(Self::Open(shared.users.index()), Self::Password),
+            None => Self::Password(shared.password()),
         }
     }
 }

@@ -19,9 +19,6 @@ const STREAM_HEADERS: &str = "Content-Type: text/event-stream; charset=utf-8\r\n
 /// Asks the browser to reconnect after so many milliseconds.
 const RETRY: &str = "retry: 1000\n\n";
 
-/// In lower case. `x-forwarded-` stands for all that begin so.
-const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-", "x-real-ip"];
-
 /// The parts of a request head that matter here.
 #[derive(Default)]
 pub(super) struct Head {
@@ -32,7 +29,6 @@ pub(super) struct Head {
     authorization: Option<String>,
     last_event_id: Option<String>,
     is_event_source: bool,
-    shows_proxy: bool,
 }
 
 /// What a reader asks for.
@@ -94,11 +90,6 @@ impl Head {
             let header = request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
             header.map(|header| String::from_utf8_lossy(header.value).into_owned())
         };
-        let mut names = request.headers.iter().map(|header| header.name.to_ascii_lowercase());
-        // By default, nginx before 1.29.7 speaks HTTP/1.0 or asks to close, as no browser does. Later ones leave no trace.
-        let shows_proxy = request.version == Some(0)
-            || header("connection").is_some_and(|connection| connection.eq_ignore_ascii_case("close"))
-            || names.any(|name| PROXY_HEADERS.iter().any(|known| name.starts_with(known)));
         Ok(status.is_complete().then(|| Self {
             method: request.method.unwrap_or_default().to_owned(),
             target: request.path.unwrap_or_default().to_owned(),
@@ -107,7 +98,6 @@ impl Head {
             authorization: header("authorization"),
             last_event_id: header("last-event-id"),
             is_event_source: header("accept").is_some_and(|accept| accept == "text/event-stream"),
-            shows_proxy,
         }))
     }
 
@@ -117,11 +107,6 @@ impl Head {
 
     pub(super) fn host(&self) -> Option<&str> {
         self.host.as_deref()
-    }
-
-    /// Whether a proxy has left a trace in it. Not every proxy does.
-    pub(super) fn shows_proxy(&self) -> bool {
-        self.shows_proxy
     }
 
     pub(super) fn is_preflight(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Opens files that hold users' data, so that other local users cannot read them.
 
 use std::fs::{DirBuilder, File, Permissions};
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
@@ -17,6 +17,18 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
         tracing::warn!(?path, %error, "cannot make the file private; set its mode to 0600");
     }
     Ok(file)
+}
+
+/// Creates or replaces a file, durably and atomically.
+pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let (dir, temporary) = (path.parent().expect("it is in a directory"), path.with_extension("new"));
+    create_dir(dir)?;
+    let mut file = open(&temporary)?;
+    file.set_len(0)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    std::fs::rename(temporary, path)?;
+    File::open(dir)?.sync_all()
 }
 
 /// Creates a directory and its parents. A umask may let the group use the sockets, but must not let it replace them or other files.

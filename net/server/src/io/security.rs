@@ -4,15 +4,17 @@
 //! method. While weaker ones are still allowed, a failed handshake makes it use the next for a moment, so that a cluster can be
 //! switched over node by node.
 //!
-//! Where neither is required, a node that is not a member yet must prove `security.requirepass` to the control listener:
+//! Where neither is required, a node that has a password takes no plaintext from other nodes, and sends none. Both ends prove the
+//! password, or the [key](keyring) that the core gives to its members, which outlasts changes of the password. A member that knows
+//! of no password is asked:
 //!
 //! ```text
-//!   dialer ── Hello ──▶ listener       the listener does not know this node, and rejects it with `WrongPassword`
-//!          ── proof, Hello ──▶         on a new connection, by the exchange of the secret
+//!   dialer ── Hello ──▶ listener       the listener rejects it with `WrongPassword` and its own id
+//!          ── proof, Hello ──▶         on a new connection
 //! ```
 //!
-//! Members are not asked, because each node has its own password, and a rolling restart changes it. The proof is sent only
-//! on request, so an older release never receives one.
+//! Before feature version 7 there is no key, and older releases prove the password only on request and to a control listener. A node
+//! that knows its cluster to be that old therefore asks only those that are not members.
 //!
 //! # Bounds
 //! A warning is repeated at most once per `WARN_EVERY`, and `WARNINGS_MAX` different ones are logged in that time. The
@@ -23,6 +25,7 @@
 
 pub mod certificates;
 mod handshake;
+pub(crate) mod keyring;
 mod secret;
 mod secret_in_tls;
 
@@ -37,7 +40,6 @@ use quorate_client::wire::{Reject, RejectCode};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
-use quorate_resp::session::Password;
 use ring::hmac;
 
 use crate::config::security::{Mode, Protection};
@@ -46,6 +48,7 @@ use crate::io::clock;
 use crate::io::transport::{Layer, PeerAddr};
 use certificates::Credentials;
 use handshake::Handshake;
+use keyring::Keyring;
 
 /// Asks a peer listener for its node's id, which comes in a rejection. Longer than a frame header, so that a node without
 /// credentials rejects it too.
@@ -61,6 +64,7 @@ const PORTS: [&str; 5] = ["resp", "native", "peer", "admin", "http"];
 enum Method {
     Tls,
     Secret,
+    KeyOrPassword,
     Password,
     Plaintext,
 }
@@ -84,12 +88,13 @@ pub struct Security {
     node: NodeId,
     protection: Protection,
     secret: Option<hmac::Key>,
+    keyring: Keyring,
     /// Whether every node of the cluster can prove the secret inside TLS. Relaxed: it guards no other memory.
     is_upgraded: AtomicBool,
     credentials: RwLock<Option<Credentials>>,
     /// The weakest method that has failed with a node, and until when it is skipped.
     failed: Mutex<HashMap<NodeId, (Method, Instant)>>,
-    /// The nodes that want the password on the next connection to their control listeners.
+    /// The nodes that want the key or the password on the next connection to their control listeners.
     challengers: Mutex<HashSet<NodeId>>,
     /// In the order of [`PORTS`].
     failure_counts: [AtomicU64; PORTS.len()],
@@ -105,6 +110,7 @@ impl Security {
             node: settings.node().id,
             secret: protection.secret.as_ref().map(key),
             protection,
+            keyring: Keyring::new(settings),
             is_upgraded: AtomicBool::new(false),
             credentials: RwLock::default(),
             failed: Mutex::default(),
@@ -116,7 +122,12 @@ impl Security {
 
     /// Returns the security settings of a node which is about to join, and may know its id.
     pub(crate) fn for_node(self, node: Option<NodeId>) -> Self {
-        Self { node: node.unwrap_or(self.node), ..self }
+        let node = node.unwrap_or(self.node);
+        Self { node, keyring: self.keyring.for_node(node), ..self }
+    }
+
+    pub(crate) fn keyring(&self) -> &Keyring {
+        &self.keyring
     }
 
     /// Returns the id in a node's certificate, if nodes use TLS with each other.
@@ -130,7 +141,12 @@ impl Security {
     }
 
     pub(crate) fn requires_peer_credentials(&self) -> bool {
-        !self.allows(Door::Peer, Method::Plaintext)
+        self.protection.authenticates_peers()
+    }
+
+    /// Whether a node without a certificate or the secret must prove the key or the password.
+    pub(crate) fn requires_password(&self) -> bool {
+        self.allows(Door::Peer, Method::Password) && self.keyring.demands_proof()
     }
 
     /// Reads the files of `[tls]` for new connections; `false` if there are none. After an error the previous ones stay in use.
@@ -150,56 +166,50 @@ impl Security {
     pub(crate) fn accept(self: &Arc<Self>, listener: Door, peer: PeerAddr) -> Option<Box<dyn Layer>> {
         // File permissions guard a Unix socket.
         let is_local_client = peer == PeerAddr::Unix && listener != Door::Peer;
-        let is_protected = self.allows(listener, Method::Tls) || self.allows(listener, Method::Secret);
+        let is_protected = self.allows(listener, Method::Tls)
+            || self.allows(listener, Method::Secret)
+            || (listener == Door::Peer && self.password_method().is_some());
         (is_protected && !is_local_client).then(|| Box::new(Handshake::accept(Arc::clone(self), listener, peer)) as _)
     }
 
     /// Returns the layer for a connection to `node`, if it needs one.
     pub(crate) fn dial(self: &Arc<Self>, node: NodeId) -> Option<Box<dyn Layer>> {
         let failed = self.recent_failure(node);
-        let allowed =
-            [Method::Tls, Method::Secret, Method::Plaintext].into_iter().filter(|it| self.allows(Door::Peer, *it));
+        let weakest = self.password_method().filter(|_| self.requires_password()).unwrap_or(Method::Plaintext);
+        let allowed = [Method::Tls, Method::Secret, weakest].into_iter().filter(|it| self.allows(Door::Peer, *it));
         let method = allowed.clone().find(|method| Some(*method) > failed).or(allowed.max())?;
-        (method != Method::Plaintext).then(|| Box::new(Handshake::dial(Arc::clone(self), node, method, None)) as _)
+        (method != Method::Plaintext).then(|| Box::new(Handshake::dial(Arc::clone(self), node, method)) as _)
     }
 
     /// As [`Self::accept`], for the control listener. Also returns the proof that a new node owes, if it owes one.
-    pub(crate) fn accept_control(
-        self: &Arc<Self>,
-        peer: PeerAddr,
-        password: Option<Password>,
-    ) -> (Option<Box<dyn Layer>>, Option<Proof>) {
-        let Some(key) = self.key_of(password) else { return (self.accept(Door::Peer, peer), None) };
+    pub(crate) fn accept_control(self: &Arc<Self>, peer: PeerAddr) -> (Option<Box<dyn Layer>>, Option<Proof>) {
+        if self.keyring.password().is_none() || self.requires_peer_credentials() {
+            return (self.accept(Door::Peer, peer), None);
+        }
         let proof = Proof::default();
-        let handshake = Handshake::accept(Arc::clone(self), Door::Peer, peer).with_password(key, proof.clone());
+        let handshake = Handshake::accept(Arc::clone(self), Door::Peer, peer).with_proof(proof.clone());
         (Some(Box::new(handshake)), Some(proof))
     }
 
-    /// Returns the layer that proves `password` to `node`, if that has asked for it. Each request is answered once.
-    pub(crate) fn dial_with_password(
-        self: &Arc<Self>,
-        node: NodeId,
-        password: Option<Password>,
-    ) -> Option<Box<dyn Layer>> {
-        let key = self.key_of(password.filter(|_| self.challengers.lock().remove(&node)))?;
-        Some(Box::new(Handshake::dial(Arc::clone(self), node, Method::Password, Some(key))))
+    /// As [`Self::dial`], for a control listener. If that has asked for the password, this connection answers it.
+    pub(crate) fn dial_control(self: &Arc<Self>, node: NodeId) -> Option<Box<dyn Layer>> {
+        let is_asked = self.challengers.lock().remove(&node);
+        match self.password_method().filter(|_| is_asked) {
+            Some(method) => Some(Box::new(Handshake::dial(Arc::clone(self), node, method))),
+            None => self.dial(node),
+        }
     }
 
-    /// As [`Self::dial`], for a control listener.
-    pub(crate) fn dial_control(self: &Arc<Self>, node: NodeId, password: Option<Password>) -> Option<Box<dyn Layer>> {
-        self.dial_with_password(node, password).or_else(|| self.dial(node))
-    }
-
-    /// Returns the rejection that asks a new node for the password. It has the id that the proof is for.
+    /// Returns the rejection that asks a node for the password. It has the id that the proof is for.
     pub(crate) fn challenge(&self) -> Reject<'static> {
-        let text = "the cluster's nodes have security.requirepass, which is not inherited; set the same one on this node, \
-                    and run the current release, which can prove it";
+        let text = "the cluster's nodes have security.requirepass, which is not inherited; set their current password on \
+                    this node, and run the current release, which can prove it";
         Reject { code: RejectCode::WrongPassword, theirs: 0, ours: self.node.0.into(), text }
     }
 
-    /// Takes a rejection by the control listener of `node`. Returns whether the next connection can answer it with `password`.
-    pub(crate) fn record_rejection(&self, node: NodeId, code: RejectCode, password: Option<Password>) -> bool {
-        let can_answer = code == RejectCode::WrongPassword && self.key_of(password).is_some();
+    /// Takes a rejection by the control listener of `node`. Returns whether the next connection can answer it.
+    pub(crate) fn record_rejection(&self, node: NodeId, code: RejectCode) -> bool {
+        let can_answer = code == RejectCode::WrongPassword && self.password_method().is_some();
         if can_answer {
             self.challengers.lock().insert(node);
         }
@@ -250,17 +260,21 @@ impl Security {
         match (listener, method) {
             (Door::Peer, Method::Tls) => protection.peer_tls != Mode::Off,
             (Door::Peer, Method::Secret) => self.secret.is_some() && protection.peer_tls != Mode::Required,
-            (Door::Peer, Method::Password | Method::Plaintext) => !protection.authenticates_peers(),
+            (Door::Peer, Method::KeyOrPassword | Method::Password) => !protection.authenticates_peers(),
+            (Door::Peer, Method::Plaintext) => !protection.authenticates_peers() && !self.keyring.demands_proof(),
             (_, Method::Tls) => protection.client_tls != Mode::Off,
-            (_, Method::Secret | Method::Password) => false,
+            (_, Method::Secret | Method::KeyOrPassword | Method::Password) => false,
             (_, Method::Plaintext) => protection.client_tls != Mode::Required,
         }
     }
 
-    /// A node keeps only the digest of a password that `CONFIG SET` has given it.
-    fn key_of(&self, password: Option<Password>) -> Option<hmac::Key> {
-        let password = password.filter(|_| self.allows(Door::Peer, Method::Password))?;
-        Some(hmac::Key::new(hmac::HMAC_SHA256, password.to_hex().as_bytes()))
+    /// Returns how this node proves that it belongs to a cluster with a password. Older releases know only [`Method::Password`].
+    fn password_method(&self) -> Option<Method> {
+        let method = match self.keyring.member_key() {
+            Some(_) => Method::KeyOrPassword,
+            None => self.keyring.password_key().map(|_| Method::Password)?,
+        };
+        self.allows(Door::Peer, method).then_some(method)
     }
 
     fn recent_failure(&self, node: NodeId) -> Option<Method> {

@@ -186,6 +186,7 @@ impl PortPlan {
             .set_some("node", "cache", list(&options.cache).filter(|_| id > all))
             .set_some("listen", "http", self.http_port(id).map(listener))
             .set_some("listen", "standalone", self.standalone_port(id).map(listener))
+            .set_some("http", "anonymous", self.http_port(id).map(|_| true))
             .set_some("http", "origins", list(&self.origins))
             .set_some("reads", "any", list(&options.reads_any))
             .set_some("security", "debug_commands", options.has_debug_commands.then_some(true))

@@ -57,36 +57,29 @@ fn a_reader_needs_permission_for_as_long_as_it_reads() {
 }
 
 #[test]
-fn an_anonymous_reader_behind_a_proxy_needs_the_consent_of_the_operator() {
-    let (closed, open) = (start(Shape::one()), start(Shape::one().set("http", "anonymous", true)));
+fn an_anonymous_reader_needs_the_consent_of_the_operator() {
+    let (closed, open) = (Cluster::start(&Shape::one().set("http", "readers_max", 10)), start(Shape::one()));
     let send = |cluster: &Cluster, query: &str, rest: &str| {
         Source::over(connect(&cluster.http(1)), &format!("GET /feed?{query} HTTP/{rest}\r\n\r\n"))
     };
-    // The first is what nginx before 1.29.7 sends by default.
-    let proxied = [
-        "1.0\r\nHost: 127.0.0.1:7701\r\nConnection: close",
-        "1.0",
-        "1.1\r\nConnection: close",
-        "1.1\r\nX-Forwarded-For: 127.0.0.1",
-        "1.1\r\nVia: 1.1 cache",
-        "1.1\r\nHost: scores.example",
-    ];
-    let mut direct = send(&closed, "", "1.1\r\nHost: localhost\r\nConnection: keep-alive");
-    direct.until_live();
-    proxied.iter().for_each(|rest| assert_refused(send(&closed, "from=snapshot", rest), 403, "http.anonymous"));
-
-    for cluster in [&closed, &open] {
-        let grant = ["ACL", "SETUSER", "fans", "on", "nopass", "%R~match:*", "+feed.read"];
-        assert_eq!(cluster.connect(1).ask(&grant), Reply::ok());
-    }
-    assert!(direct.rest().contains("may no longer read"));
-    // A proxy may leave no trace at all, as later versions of nginx do.
-    for rest in proxied.into_iter().chain(["1.1"]) {
+    // A proxy may leave no trace, so a request that looks local proves nothing.
+    let heads = ["1.1\r\nHost: localhost\r\nConnection: keep-alive", "1.0", "1.1\r\nX-Forwarded-For: 127.0.0.1"];
+    for rest in heads {
         assert_refused(send(&closed, "from=snapshot", rest), 403, "http.anonymous");
         assert_refused(send(&closed, "user=default", rest), 403, "http.anonymous");
-        send(&closed, "prefix=match:&user=fans", rest).until_live();
         send(&open, "", rest).until_live();
     }
+    let grant = ["ACL", "SETUSER", "fans", "on", "nopass", "%R~match:*", "+feed.read"];
+    assert_eq!(closed.connect(1).ask(&grant), Reply::ok());
+    send(&closed, "prefix=match:&user=fans", heads[0]).until_live();
+
+    let mut reader = send(&open, "", heads[0]);
+    reader.until_live();
+    let mut admin = open.connect(1);
+    assert_eq!(admin.ask(&["CONFIG", "SET", "requirepass", "root-secret"]), Reply::ok());
+    admin.ask(&["SET", "k", "too late"]);
+    assert!(reader.rest().contains("may no longer read"));
+    assert_refused(send(&open, "", heads[0]), 401, "authentication required");
 }
 
 #[test]
@@ -118,7 +111,8 @@ fn only_listed_origins_and_valid_requests_are_served() {
 #[test]
 #[expect(deprecated, reason = "ring is the only provider in this build")]
 fn the_feed_is_served_over_tls() {
-    let mut cluster = Cluster::launch(&Shape::one().set("http", "origins", "['*']"), &[false]);
+    let mut cluster =
+        Cluster::launch(&Shape::one().set("http", "anonymous", true).set("http", "origins", "['*']"), &[false]);
     let authority = Authority::create(cluster.folder().join("certs"));
     let files =
         [("QUORATE_TLS__CERT", "node-1.crt"), ("QUORATE_TLS__KEY", "node-1.key"), ("QUORATE_TLS__CA", "ca.crt")];

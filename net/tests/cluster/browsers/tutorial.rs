@@ -5,7 +5,7 @@ use crate::daemons::{Cluster, Shape, until};
 
 #[test]
 fn the_page_shows_earlier_and_later_goals() {
-    let cluster = Cluster::start(&Shape::one().set("http", "origins", "['*']"));
+    let cluster = Cluster::start(&Shape::one().set("http", "anonymous", true).set("http", "origins", "['*']"));
     let tutorial = include_str!("../../../../docs/tutorial.md");
     let page = tutorial.split("```html\n").nth(1).and_then(|block| block.split("```").next()).unwrap();
     let file = cluster.folder().join("index.html");

@@ -70,7 +70,7 @@ fn a_restarted_node_resets_no_reader_that_others_can_continue() {
 #[tokio::test]
 async fn an_isolated_node_fails_its_readers_until_it_is_back() {
     let shape = Shape::three().partitions(3).suspicion("1 s").set_text("limits", "request_timeout", "1 s");
-    let (cluster, network) = Network::launch(shape.set("http", "origins", "['*']"));
+    let (cluster, network) = Network::launch(shape.set("http", "anonymous", true).set("http", "origins", "['*']"));
     let [mut writer, mut client] = [1, 3].map(|node| until("it listens", || Resp::try_connect(&cluster.resp(node))));
     until("the feed is served", || matches!(client.ask(&["FEED.READ", "$"]), Reply::Array(_)).then_some(()));
     let mut reader = Reader::from_now(&mut client, &[]);

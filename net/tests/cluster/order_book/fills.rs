@@ -50,7 +50,11 @@ fn an_order_that_expires_while_all_nodes_are_down_does_not_trade() {
 
 #[test]
 fn a_consumer_group_the_feed_and_a_browser_get_fills() {
-    let cluster = start_exchange(&Shape::three().set("http", "origins", "['https://exchange.example']"));
+    let cluster = start_exchange(&Shape::three().set("http", "anonymous", true).set(
+        "http",
+        "origins",
+        "['https://exchange.example']",
+    ));
     assert_eq!(ask(&cluster, 2, "XGROUP CREATE {ACME}:fills clearing 0 MKSTREAM"), Reply::ok());
     let cursor = field(&ask(&cluster, 2, "FEED.READ $"), "next").text();
     let mut browser = Source::open(&cluster.http(2), "prefix=%7BACME%7D");

@@ -67,7 +67,7 @@ impl Control {
                 env.shared.fail(FailureKind::Rejected, reject.text);
             }
             Body::Reject(reject) => {
-                let will_retry = env.shared.security.record_rejection(node, reject.code, *env.shared.password.read());
+                let will_retry = env.shared.security.record_rejection(node, reject.code);
                 if !will_retry {
                     net.handle_rejection(node, reject.text, node);
                 }
@@ -139,7 +139,9 @@ impl Control {
                 }
             }
             FromCore::Unwelcome(why) => env.shared.fail(FailureKind::Rejected, why.to_string()),
-            FromCore::Roster { version, listeners, removed, upgrade, quorums, users, machines, caches } => {
+            FromCore::Roster { version, listeners, removed, upgrade, quorums, users, machines, caches, passwords } => {
+                // Before the users, whose index confirms both.
+                passwords.into_iter().for_each(|report| env.shared.security.keyring().record(&report));
                 if let Some((index, rules)) = users {
                     users::record(env, index, &rules);
                 }

@@ -18,6 +18,7 @@ use crate::context::location::location_of;
 use crate::control::store_path;
 use crate::io::random::random_id;
 use crate::io::security::Security;
+use crate::io::security::keyring::KeyringError;
 use call::{Accepted, Failure, call};
 
 /// How long a node tries to join for the first time, so that it may start before the member that it names.
@@ -43,6 +44,8 @@ enum Cause {
     OtherNode { path: PathBuf, found: NodeId, expected: NodeId },
     #[error("cannot set up [tls]: {0}")]
     Tls(#[from] TlsError),
+    #[error(transparent)]
+    Keyring(#[from] KeyringError),
 }
 
 struct Applicant<'a> {
@@ -120,6 +123,7 @@ impl Applicant<'_> {
     fn call_until(&self, deadline: Instant, node: Option<NodeId>, step: Step) -> Result<Accepted, Cause> {
         let security = Arc::new(Security::new(self.own).for_node(node));
         security.load()?;
+        security.keyring().open(self.own)?;
         let application = Application { step, node, address: location_of(self.own).peer };
         let mut last = Cause::OtherCluster(self.file.path().to_owned());
         for round in 0.. {

@@ -2,7 +2,7 @@
 //!
 //! A node that lists its peers has none while its configuration describes the consistent core.
 
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_engine::ids::NodeId;
@@ -12,7 +12,6 @@ use super::ClusterMap;
 use crate::config::Settings;
 use crate::config::inherit::SharedSettings;
 use crate::io::private_file;
-use crate::wal::disk::sync_dir;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[doc(hidden)]
@@ -62,13 +61,6 @@ impl RecordFile {
     }
 
     pub(super) fn write(&self, content: &Content) -> io::Result<()> {
-        let (dir, temporary) = (self.0.parent().expect("it was joined to one"), self.0.with_extension("new"));
-        private_file::create_dir(dir)?;
-        let mut file = private_file::open(&temporary)?;
-        file.set_len(0)?;
-        file.write_all(&serde_json::to_vec_pretty(content)?)?;
-        file.sync_all()?;
-        std::fs::rename(temporary, &self.0)?;
-        sync_dir(dir)
+        private_file::replace(&self.0, &serde_json::to_vec_pretty(content)?)
     }
 }

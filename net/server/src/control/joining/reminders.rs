@@ -52,7 +52,7 @@ impl Reminders {
         cluster: impl FnOnce() -> Option<ClusterMap>,
     ) {
         let Some((node, cluster)) = self.calls.get(&conn).and_then(|node| Some((*node, cluster()?))) else { return };
-        if let Some(layer) = env.shared.security.dial_control(node, *env.shared.password.read()) {
+        if let Some(layer) = env.shared.security.dial_control(node) {
             net.outbox().add_layer(conn, layer);
         }
         if let Ok(buffer) = net.outbox().buffer(conn) {
@@ -67,7 +67,7 @@ impl Reminders {
         let mut reader = FrameReader::new(Stage::Answering, BodyLimits::DEFAULT);
         let mut frames = reader.frames(bytes);
         if let Some(Ok(Body::Reject(reject))) = frames.next().map(|frame| frame.map(|frame| frame.body)) {
-            env.shared.security.record_rejection(*node, reject.code, *env.shared.password.read());
+            env.shared.security.record_rejection(*node, reject.code);
         }
     }
 }

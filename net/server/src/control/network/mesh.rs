@@ -60,7 +60,7 @@ impl Network {
                 }
                 other => {
                     if let Ok(Body::Reject(reject)) = other {
-                        env.shared.security.record_rejection(*node, reject.code, *env.shared.password.read());
+                        env.shared.security.record_rejection(*node, reject.code);
                     }
                     self.outbox.close(conn, Close::Now);
                     break;

@@ -1,17 +1,22 @@
-//! The `ACL` commands about users other than `default`. `cpu::permissions` enforces their rules.
+//! The commands that change the password of `default`, and those about other users. `cpu::permissions` enforces their rules.
 
 use std::sync::Arc;
 
 use quorate_engine::control::operation::Operation;
+use quorate_engine::control::passwords::Change;
 use quorate_engine::control::users::{self, Rules, USERS_MAX, UserError};
+use quorate_engine::feature::FeatureVersion;
 use quorate_resp::Args;
+use quorate_resp::plan::PlanError;
 use quorate_resp::render::Shape;
-use quorate_resp::session::{DEFAULT_USER, Password, described, shown_rule, write_user};
+use quorate_resp::session::{ConfigError, DEFAULT_USER, Password, default_password, described, shown_rule, write_user};
 use quorate_resp::table::{Argument, Categories, CommandRow, Flags, Group, Property, is_missing, public};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::{CATALOG, Context, Family, Handler, Served, parse};
 use crate::cpu::connections::permissions;
+use crate::cpu::connections::view::HIDDEN;
+use crate::io::security::keyring::digest;
 
 pub(super) static FAMILY: Family = Family::of(ROWS);
 
@@ -19,6 +24,7 @@ static ROWS: &[CommandRow] = &[
     public("acl|getuser").handler(&Handler(get_user)),
     public("acl|list").handler(&Handler(|cx, _| list(cx, true))),
     public("acl|setuser").handler(&Handler(set_user)),
+    public("config|set").handler(&Handler(configure_password)),
     admin("acl|deluser", -3)
         .docs("6.0.0", "O(N) in the users", "Deletes users and closes their connections on all nodes.")
         .args(&[Argument::string("username").multiple()])
@@ -49,7 +55,29 @@ pub(super) const fn admin(name: &'static str, arity: i16) -> CommandRow {
     CommandRow::new(name, arity, Group::Server).flags(&[Flags::ADMIN, Flags::NOSCRIPT, Flags::LOADING, Flags::STALE])
 }
 
+/// `CONFIG SET requirepass password`. The session answers for all other settings.
+fn configure_password(cx: &mut Context<'_>, args: Args<'_>) -> Served {
+    let text = &args[3];
+    if text == HIDDEN.as_bytes() {
+        let expected = "this is the placeholder from CONFIG GET; give the actual password".to_owned();
+        return Err(ConfigError::Value { name: "requirepass".to_owned(), expected }.into());
+    }
+    set_password(cx, (!text.is_empty()).then(|| Password::new(text)))
+}
+
+/// Connections that have logged in keep their rights.
+fn set_password(cx: &mut Context<'_>, password: Option<Password>) -> Served {
+    cx.env().check_started()?;
+    if cx.env().shared.feature_version() < FeatureVersion::V7 {
+        return Err(PlanError::below_version(FeatureVersion::V7, false).into());
+    }
+    submit(cx, Shape::Done, [Ok(Change::Set(password.map(digest)).operation())])
+}
+
 fn set_user(cx: &mut Context<'_>, args: Args<'_>) -> Served {
+    if &args[2] == DEFAULT_USER {
+        return set_password(cx, default_password(args.skip(3)));
+    }
     let rule = |rule| {
         let shown = shown_rule(rule).escape_ascii();
         checked_rule(rule).map_err(|why| format!("ERR Error in ACL SETUSER modifier '{shown}': {why}"))
@@ -150,7 +178,7 @@ fn get_user(cx: &mut Context<'_>, args: Args<'_>) -> Served {
 
 fn list(cx: &mut Context<'_>, has_rules: bool) -> Served {
     cx.env().check_started()?;
-    let (users, password) = (Arc::clone(&cx.env().users), *cx.env().shared.password.read());
+    let (users, password) = (Arc::clone(&cx.env().users), cx.env().shared.password());
     cx.reply(|out| {
         out.array(1 + users.iter().len());
         if has_rules {

@@ -160,8 +160,7 @@ pub(crate) fn log_in(env: &Env, hello: &Hello<'_>) -> Result<Option<Arc<User>>, 
     let login = split_login(hello.password).filter(|_| hello.role == Role::Client);
     let (name, password) = login.unwrap_or((DEFAULT_USER, hello.password));
     if name == DEFAULT_USER {
-        return greeting::authenticate(&Hello { password, ..*hello }, *env.shared.password.read())
-            .map_or(Ok(None), Err);
+        return greeting::authenticate(&Hello { password, ..*hello }, env.shared.password()).map_or(Ok(None), Err);
     }
     match env.own.and_then(|_| env.users.authenticate(name, password)) {
         Some(user) => Ok(Some(Arc::clone(user))),

@@ -18,7 +18,7 @@ use crate::cpu::peers::Peers;
 use crate::io::clock;
 
 /// What `CONFIG GET` shows in place of the password.
-const HIDDEN: &str = "(hidden)";
+pub(crate) const HIDDEN: &str = "(hidden)";
 
 /// The last version of Redis without field expiry, which libraries would try otherwise.
 const STANDALONE_VERSION: &str = "7.2.0";
@@ -75,11 +75,7 @@ impl ServerView for SessionView<'_> {
     }
 
     fn password(&self) -> Option<Password> {
-        *self.env.shared.password.read()
-    }
-
-    fn set_password(&mut self, password: Option<Password>) {
-        *self.env.shared.password.write() = password;
+        self.env.shared.password()
     }
 
     fn has_users(&self) -> bool {
@@ -175,7 +171,7 @@ impl ServerView for SessionView<'_> {
 
     fn change_settings(&mut self, settings: Settings<'_>) -> Result<(), ConfigError> {
         // All or none: what cannot be changed is found before anything is.
-        let (mut password, mut slow_us, mut slow_len, mut key_events) = (None, None, None, None);
+        let (mut slow_us, mut slow_len, mut key_events) = (None, None, None);
         let mut stall_ms = None;
         for (name, value) in settings {
             let invalid =
@@ -186,10 +182,6 @@ impl ServerView for SessionView<'_> {
                         Some(number(value).ok_or_else(|| invalid("expected milliseconds, or 0 to record nothing"))?);
                 }
                 "notify-keyspace-events" => key_events = Some(Selection::parse(value).map_err(invalid)?),
-                "requirepass" if *value == HIDDEN.as_bytes() => {
-                    return Err(invalid("this is the placeholder from CONFIG GET; give the actual password"));
-                }
-                "requirepass" => password = Some(*value),
                 "slowlog-log-slower-than" => {
                     slow_us =
                         Some(number(value).ok_or_else(|| invalid("expected microseconds, or -1 to record nothing"))?);
@@ -211,9 +203,6 @@ impl ServerView for SessionView<'_> {
         }
         if let Some(selection) = key_events {
             self.env.shared.key_events.store(selection);
-        }
-        if let Some(password) = password {
-            self.set_password((!password.is_empty()).then(|| Password::new(password)));
         }
         Ok(())
     }

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use quorate_client::wire::{Reject, RejectCode};
 use quorate_engine::ids::NodeId;
-use ring::hmac;
 
 use super::certificates::{is_for_node, node_name};
-use super::secret::{Exchange, PASSWORD, SECRET, Side};
+use super::secret::{Exchange, KEY_OR_PASSWORD, PASSWORD, SECRET, Side};
 use super::secret_in_tls::{EXPORTER_LABEL, PROTOCOL, Proofs};
 use super::{Method, Proof, Security};
 use crate::client::tls::{self, Session};
@@ -21,8 +20,6 @@ pub(super) struct Handshake {
     listener: Door,
     remote: Remote,
     stage: Stage,
-    /// The key of [`Method::Password`], if this connection may use it.
-    password: Option<hmac::Key>,
     proof: Option<Proof>,
 }
 
@@ -61,19 +58,18 @@ impl SecretCheck {
 
 impl Handshake {
     pub(super) fn accept(security: Arc<Security>, listener: Door, peer: PeerAddr) -> Self {
-        Self { security, listener, remote: Remote::Accepted(peer), stage: Stage::Silent, password: None, proof: None }
+        Self { security, listener, remote: Remote::Accepted(peer), stage: Stage::Silent, proof: None }
     }
 
-    /// Takes the password too, and reports to `proof` that the other end has passed any handshake.
-    pub(super) fn with_password(mut self, key: hmac::Key, proof: Proof) -> Self {
-        (self.password, self.proof) = (Some(key), Some(proof));
+    /// Reports to `proof` that the other end has passed any handshake.
+    pub(super) fn with_proof(mut self, proof: Proof) -> Self {
+        self.proof = Some(proof);
         self
     }
 
-    pub(super) fn dial(security: Arc<Security>, node: NodeId, method: Method, password: Option<hmac::Key>) -> Self {
+    pub(super) fn dial(security: Arc<Security>, node: NodeId, method: Method) -> Self {
         let remote = Remote::Dialled(node, method);
-        let mut handshake =
-            Self { security, listener: Door::Peer, remote, stage: Stage::Silent, password, proof: None };
+        let mut handshake = Self { security, listener: Door::Peer, remote, stage: Stage::Silent, proof: None };
         if let Err(why) = handshake.begin(method) {
             handshake.fail(&why);
         }
@@ -81,16 +77,17 @@ impl Handshake {
     }
 
     fn begin(&mut self, method: Method) -> Result<(), String> {
-        let security = &self.security;
-        let key = match method {
-            Method::Secret => security.secret.clone().map(|key| (&SECRET, key)),
-            Method::Password => self.password.clone().map(|key| (&PASSWORD, key)),
+        let (security, keyring) = (&self.security, &self.security.keyring);
+        let keys = match method {
+            Method::Secret => Some((&SECRET, vec![security.secret.clone()])),
+            Method::KeyOrPassword => Some((&KEY_OR_PASSWORD, vec![keyring.member_key(), keyring.password_key()])),
+            Method::Password => Some((&PASSWORD, vec![keyring.password_key()])),
             Method::Tls | Method::Plaintext => None,
         };
-        if let Some(key) = key {
+        if let Some(keys) = keys {
             let exchange = match self.remote {
-                Remote::Accepted(_) => Exchange::new(key, Side::Listener, security.node),
-                Remote::Dialled(node, _) => Exchange::new(key, Side::Dialer, node),
+                Remote::Accepted(_) => Exchange::new(keys, Side::Listener, security.node),
+                Remote::Dialled(node, _) => Exchange::new(keys, Side::Dialer, node),
             };
             self.stage = Stage::Secret(Box::new(exchange?));
             return Ok(());
@@ -117,7 +114,8 @@ impl Handshake {
             }
             Stage::Silent => {
                 let method = match bytes[0] {
-                    byte if byte == PASSWORD.magic[0] && self.password.is_some() => Method::Password,
+                    byte if is_peer && byte == KEY_OR_PASSWORD.magic[0] => Method::KeyOrPassword,
+                    byte if is_peer && byte == PASSWORD.magic[0] => Method::Password,
                     // The owner of the connection rejects what is no frame, as it does without a layer.
                     _ if is_peer && !self.security.has_peer_credentials() => Method::Plaintext,
                     tls::FIRST_BYTE => Method::Tls,
@@ -201,6 +199,10 @@ impl Handshake {
 
     /// Tells the other end, in the protocol of the port, that it has used the wrong method.
     fn refuse(&self, method: Method, wire: &mut Vec<u8>) -> &'static str {
+        if method == Method::Plaintext && self.security.allows(self.listener, Method::Password) {
+            self.security.challenge().encode(wire);
+            return "the other node has not proved the cluster's password; set security.requirepass there";
+        }
         let text = match (self.listener, method) {
             (Door::Peer, Method::Tls) => "this node does not use TLS between nodes; set [tls] on all nodes",
             (Door::Peer, _) if self.security.allows(Door::Peer, Method::Secret) => {

@@ -1,4 +1,4 @@
-//! Challenge and response with `cluster.secret`, or with `security.requirepass`.
+//! Challenge and response with `cluster.secret`, with the cluster's password, or with the key of its members.
 //!
 //! ```text
 //!   dialer   ── MAGIC, nonce ──▶  listener
@@ -9,6 +9,8 @@
 //!
 //! A proof is the HMAC-SHA256 of the prover's role, the listener's node id and both challenges. So it cannot be replayed,
 //! reflected, or passed on to another node. Later bytes are not protected.
+//!
+//! A dialer that has several keys sends a proof for each, and the listener answers with the first key that they share.
 
 use quorate_engine::ids::NodeId;
 use ring::hmac;
@@ -17,7 +19,7 @@ use ring::rand::{SystemRandom, generate};
 /// What an exchange proves.
 #[derive(Debug)]
 pub(super) struct Credential {
-    /// Differs in its first byte from that of the other, from TLS and from a frame.
+    /// Differs in its first byte from those of the others, from TLS and from a frame.
     pub(super) magic: [u8; 4],
     absent: &'static str,
     wrong: &'static str,
@@ -35,9 +37,12 @@ pub(super) const SECRET: Credential = Credential {
 pub(super) const PASSWORD: Credential = Credential {
     magic: [0xAA, b'Q', b'R', b'P'],
     absent: "the other node has no security.requirepass",
-    wrong: "wrong security.requirepass; a new node needs that of the cluster's nodes",
-    closed: "the handshake was closed or timed out; check that security.requirepass is that of the cluster's nodes",
+    wrong: "wrong security.requirepass; a node with an empty node.data_dir needs the cluster's current password",
+    closed: "the handshake was closed or timed out; check that security.requirepass is the cluster's current password",
 };
+
+/// The key of the members, or else the password.
+pub(super) const KEY_OR_PASSWORD: Credential = Credential { magic: [0xAB, b'Q', b'R', b'K'], ..PASSWORD };
 
 /// Longer than a frame header, so that a node without a secret rejects it at once.
 const CHALLENGE_BYTES: usize = SECRET.magic.len() + 32;
@@ -52,54 +57,67 @@ pub(super) enum Side {
 #[derive(Debug)]
 pub(super) struct Exchange {
     pub(super) credential: &'static Credential,
-    key: hmac::Key,
+    /// Equally many at both ends. `None` for one that this end lacks.
+    keys: Vec<Option<hmac::Key>>,
     side: Side,
     listener: NodeId,
     challenge: Vec<u8>,
-    /// The other end's challenge, then its proof.
+    /// The other end's challenge, then its proofs.
     received: Vec<u8>,
     output: Vec<u8>,
 }
 
 impl Exchange {
     pub(super) fn new(
-        (credential, key): (&'static Credential, hmac::Key),
+        (credential, keys): (&'static Credential, Vec<Option<hmac::Key>>),
         side: Side,
         listener: NodeId,
     ) -> Result<Self, &'static str> {
         let nonce: [u8; 32] =
             generate(&SystemRandom::new()).map_err(|_| "the system gives no random numbers")?.expose();
         let challenge = [&credential.magic[..], &nonce].concat();
-        Ok(Self { credential, key, side, listener, output: challenge.clone(), challenge, received: Vec::new() })
+        Ok(Self { credential, keys, side, listener, output: challenge.clone(), challenge, received: Vec::new() })
     }
 
     pub(super) fn drain_output(&mut self, wire: &mut Vec<u8>) {
         wire.append(&mut self.output);
     }
 
-    /// Returns the bytes behind the exchange once the other end has proved the secret.
+    /// Returns the bytes behind the exchange once the other end has proved one of the keys.
     pub(super) fn receive<'a>(&mut self, bytes: &'a [u8]) -> Result<Option<&'a [u8]>, &'static str> {
         let before = self.received.len();
-        let (taken, rest) = bytes.split_at(bytes.len().min(CHALLENGE_BYTES + PROOF_BYTES - before));
+        let proofs_bytes = PROOF_BYTES * if self.side == Side::Dialer { 1 } else { self.keys.len() };
+        let (taken, rest) = bytes.split_at(bytes.len().min(CHALLENGE_BYTES + proofs_bytes - before));
         self.received.extend_from_slice(taken);
         if self.received.iter().zip(self.credential.magic).any(|(byte, expected)| *byte != expected) {
             return Err(self.credential.absent);
         }
-        let Some((theirs, proof)) = self.received.split_at_checked(CHALLENGE_BYTES) else { return Ok(None) };
+        let Some((theirs, proofs)) = self.received.split_at_checked(CHALLENGE_BYTES) else { return Ok(None) };
         let (challenges, other) = match self.side {
             Side::Dialer => ([&self.challenge[..], theirs], Side::Listener),
             Side::Listener => ([theirs, &self.challenge[..]], Side::Dialer),
         };
         let signed =
             |prover: Side| [&[prover as u8][..], &self.listener.0.to_le_bytes(), &challenges.concat()].concat();
-        let is_complete = proof.len() == PROOF_BYTES;
-        if is_complete && hmac::verify(&self.key, &signed(other), proof).is_err() {
-            return Err(self.credential.wrong);
+        let (own, expected) = (signed(self.side), signed(other));
+        if self.side == Side::Dialer && before < CHALLENGE_BYTES {
+            for key in &self.keys {
+                let proof = key.as_ref().map(|key| hmac::sign(key, &own));
+                self.output.extend_from_slice(proof.as_ref().map_or(&[0; PROOF_BYTES][..], |proof| proof.as_ref()));
+            }
         }
-        if if self.side == Side::Dialer { before < CHALLENGE_BYTES } else { is_complete } {
-            self.output.extend_from_slice(hmac::sign(&self.key, &signed(self.side)).as_ref());
+        if proofs.len() < proofs_bytes {
+            return Ok(None);
         }
-        Ok(is_complete.then_some(rest))
+        // The listener's one proof may be for any key.
+        let mut pairs = self.keys.iter().zip(proofs.chunks(PROOF_BYTES).cycle());
+        let shared =
+            pairs.find_map(|(key, proof)| key.as_ref().filter(|key| hmac::verify(key, &expected, proof).is_ok()));
+        let key = shared.ok_or(self.credential.wrong)?;
+        if self.side == Side::Listener {
+            self.output.extend_from_slice(hmac::sign(key, &own).as_ref());
+        }
+        Ok(Some(rest))
     }
 }
 
@@ -107,8 +125,9 @@ impl Exchange {
 mod tests {
     use super::*;
 
-    fn end(secret: &str, side: Side, listener: u16) -> Exchange {
-        Exchange::new((&SECRET, hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes())), side, NodeId(listener)).unwrap()
+    fn end(secrets: &str, side: Side, listener: u16) -> Exchange {
+        let key = |text: &str| (!text.is_empty()).then(|| hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes()));
+        Exchange::new((&SECRET, secrets.split(',').map(key).collect()), side, NodeId(listener)).unwrap()
     }
 
     /// Passes the output of `from` to `to` byte by byte. Returns it, and whether `to` has accepted.
@@ -134,6 +153,16 @@ mod tests {
         assert!(end("a", Side::Listener, 2).receive(&recorded).is_err());
         assert!(run(end("b", Side::Dialer, 2), end("a", Side::Listener, 2)).is_err());
         assert!(run(end("a", Side::Dialer, 3), end("a", Side::Listener, 2)).is_err());
+    }
+
+    #[test]
+    fn one_shared_key_is_enough_but_none_that_both_lack() {
+        for (dialer, listener, is_accepted) in
+            [("k,a", "k,b", true), ("k,a", ",a", true), ("k,", "k,a", true), ("k,", "l,", false), ("k,a", ",", false)]
+        {
+            let result = run(end(dialer, Side::Dialer, 2), end(listener, Side::Listener, 2));
+            assert_eq!(result.is_ok(), is_accepted, "{dialer} to {listener}");
+        }
     }
 
     #[test]

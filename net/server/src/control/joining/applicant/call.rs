@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use quorate_client::wire::{Body, BodyLimits, FrameReader, Hello, RejectCode, Role, Stage};
 use quorate_engine::ids::{CpuId, Incarnation, NodeId};
-use quorate_resp::session::Password;
 
 use crate::config::inherit::SharedSettings;
 use crate::config::{Endpoint, Settings};
@@ -37,7 +36,8 @@ pub(super) enum Failure {
 }
 
 enum Ending {
-    Reply(Reply),
+    /// With the id in the listener's welcome.
+    Reply(Option<NodeId>, Reply),
     /// With the listener's id, if it was asked for.
     Rejected(RejectCode, u64, String),
     Malformed,
@@ -51,6 +51,7 @@ struct Exchange<'a> {
     layer: Option<Box<dyn Layer>>,
     request: &'a [u8],
     reader: FrameReader,
+    listener: Option<NodeId>,
     ending: Option<Ending>,
 }
 
@@ -68,7 +69,7 @@ pub(super) fn call(
         return Err(Failure::Final(text.to_owned()));
     }
     // A proof or a certificate is for one node.
-    let listener = match security.has_peer_credentials().then(|| exchange(address, None, &IDENTIFY)).transpose()? {
+    let mut listener = match security.has_peer_credentials().then(|| exchange(address, None, &IDENTIFY)).transpose()? {
         Some(Ending::Rejected(_, id, _)) => node_id(id),
         Some(ending) => return interpret(ending, application.step),
         None => None,
@@ -78,23 +79,23 @@ pub(super) fn call(
         return Err(Failure::Final(text.to_owned()));
     }
     let request = request(own, application);
-    let password = own.security().requirepass.as_ref().map(|secret| Password::new(secret.expose().as_bytes()));
-    let mut challenger = None;
     for _ in 0..METHODS {
-        let proof = challenger.and_then(|node| security.dial_with_password(node, password));
-        match exchange(address, proof.or_else(|| security.dial(listener?)), &request)? {
-            Ending::Rejected(code, id, _)
-                if node_id(id).is_some_and(|node| security.record_rejection(node, code, password)) =>
-            {
-                challenger = node_id(id);
+        let layer = listener.and_then(|node| security.dial_control(node));
+        let is_unproved = layer.is_none() && security.requires_password();
+        match exchange(address, layer, &request)? {
+            Ending::Rejected(code, id, _) if node_id(id).is_some_and(|node| security.record_rejection(node, code)) => {
+                listener = node_id(id);
             }
-            Ending::Closed(_) if listener.or(challenger).is_some() => {}
+            // A node without a password does not ask for one, but must prove it too.
+            Ending::Reply(node, _) if is_unproved => listener = node,
+            Ending::Closed(_) if listener.is_some() => {}
             ending => return interpret(ending, application.step),
         }
     }
-    let text = match challenger {
-        Some(_) => "wrong security.requirepass; set the same one as on that node",
-        None => "authentication failed; check cluster.secret and [tls], and see the log of that node",
+    let text = if security.requires_password() {
+        "wrong security.requirepass; set the cluster's current password, or none if it has none"
+    } else {
+        "authentication failed; check cluster.secret, [tls] and security.requirepass, and see the log of that node"
     };
     Err(Failure::Final(text.to_owned()))
 }
@@ -126,15 +127,15 @@ fn request(own: &Settings, application: &Application) -> Vec<u8> {
 
 fn interpret(ending: Ending, step: Step) -> Result<Accepted, Failure> {
     Err(match ending {
-        Ending::Reply(Reply::Accepted { node, settings, cluster }) if node.is_some() || step == Step::Inquire => {
+        Ending::Reply(_, Reply::Accepted { node, settings, cluster }) if node.is_some() || step == Step::Inquire => {
             return Ok(Accepted { node, settings, cluster: *cluster });
         }
-        Ending::Reply(Reply::Later(why)) => Failure::Transient(why),
+        Ending::Reply(_, Reply::Later(why)) => Failure::Transient(why),
         Ending::Rejected(RejectCode::WrongCluster, ..) => {
             Failure::Final(format!("this is not its listen.peer, or it runs an older release: {NEEDS_UPGRADE}"))
         }
-        Ending::Reply(Reply::Refused(why)) | Ending::Rejected(.., why) => Failure::Final(why),
-        Ending::Reply(Reply::Accepted { .. }) | Ending::Malformed => Failure::Final(
+        Ending::Reply(_, Reply::Refused(why)) | Ending::Rejected(.., why) => Failure::Final(why),
+        Ending::Reply(_, Reply::Accepted { .. }) | Ending::Malformed => Failure::Final(
             "it does not answer like a peer listener; name its listen.peer, by default port 7600".to_owned(),
         ),
         Ending::Closed(reason) => {
@@ -149,7 +150,8 @@ fn exchange(address: SocketAddr, layer: Option<Box<dyn Layer>>, request: &[u8]) 
     let (mut transport, _) =
         transport::open(IoChoice::Mio, &settings).map_err(|error| Failure::Final(error.to_string()))?;
     let reader = FrameReader::new(Stage::Answering, BodyLimits::DEFAULT);
-    let mut exchange = Exchange { outbox: Outbox::new(&settings), layer, request, reader, ending: None };
+    let mut exchange =
+        Exchange { outbox: Outbox::new(&settings), layer, request, reader, listener: None, ending: None };
     let deadline = clock::now().saturating_add(TIMEOUT);
     let is_dialled = exchange.outbox.connect(Address::Tcp(address)).is_ok();
     while is_dialled && exchange.ending.is_none() && clock::now() < deadline {
@@ -175,14 +177,17 @@ impl Handler for Exchange<'_> {
             && let Some(frame) = frames.next()
         {
             match frame.map(|frame| frame.body) {
-                Ok(Body::Welcome(_)) => frames.enter(Stage::Core),
+                Ok(Body::Welcome(welcome)) => {
+                    self.listener = Some(welcome.node);
+                    frames.enter(Stage::Core);
+                }
                 Ok(Body::Reject(reject)) => {
                     self.ending = Some(Ending::Rejected(reject.code, reject.ours, reject.text.to_owned()))
                 }
                 Ok(Body::Control(control))
                     if let Ok(FromCore::Join(reply)) = serde_json::from_slice(control.json.as_bytes()) =>
                 {
-                    self.ending = Some(Ending::Reply(reply));
+                    self.ending = Some(Ending::Reply(self.listener, reply));
                 }
                 _ => self.ending = Some(Ending::Malformed),
             }

@@ -301,7 +301,6 @@ impl ServerView for NoServer {
     fn denials(&self, _: usize) -> Vec<AclLogEntry> {
         Vec::new()
     }
-    fn set_password(&mut self, _: Option<Password>) {}
     fn visit_clients(&self, _: &mut dyn FnMut(&ClientRecord)) {}
     fn record_client(&mut self, _: &ClientRecord) {}
     fn pause(&mut self, _: Pause) {}

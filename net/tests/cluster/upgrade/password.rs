@@ -1,0 +1,88 @@
+//! A rolling upgrade of a cluster that has a password, but neither a secret nor TLS.
+
+use std::path::PathBuf;
+
+use nix::sys::signal::Signal;
+use quorate::client::ClientOptions;
+
+use super::{binary_of, cli};
+use crate::admin::wait_until_ready;
+use crate::daemons::{Cluster, Shape, until};
+use crate::load::Load;
+use crate::operator::wait_for_log;
+use crate::password::UNPROVED;
+use crate::resp::Reply;
+
+const RELEASE: &str = "QUORATE_SIXTH_RELEASE";
+const PASSWORD: &str = "the-password";
+const NODES: [u16; 3] = [1, 2, 3];
+
+fn start_load(cluster: &Cluster, node: u16) -> Load {
+    Load::start(ClientOptions { password: PASSWORD.to_owned(), ..cluster.client(node) }, 100)
+}
+
+/// Replaces a node's binary as the manual describes, while a client writes through another node.
+fn replace_under_load(cluster: &mut Cluster, node: u16, binary: Option<PathBuf>) {
+    let other = node % 3 + 1;
+    let load = start_load(cluster, other);
+    load.advance(500);
+    cli(cluster, other, &["drain", &node.to_string(), "--wait", "--password", PASSWORD]).expect("two replicas remain");
+    let daemon = cluster.node_mut(node);
+    daemon.signal(Signal::SIGTERM);
+    assert!(daemon.end().success());
+    daemon.binary = binary;
+    daemon.start();
+    wait_for_members(cluster);
+    load.advance(100);
+    load.stop().assert_held(cluster, node);
+    cluster.assert_equal(&NODES);
+}
+
+fn wait_for_members(cluster: &Cluster) {
+    for node in NODES {
+        wait_until_ready(cluster, node);
+        until("every group has three members", || {
+            let groups = cluster.try_status(node)?.groups;
+            let mut full =
+                groups.iter().filter(|it| it.members.len() == 3 && it.learners.is_empty() && it.lost.is_empty());
+            full.nth(3).map(drop)
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs the released binary"]
+fn a_cluster_with_a_password_is_upgraded_under_load_and_then_asks_every_node_for_it() {
+    // Node 3 has no store from which it could learn the feature version.
+    let shape = Shape::three().core(&[1]).partitions(4).suspicion("2 s").password(PASSWORD);
+    for shape in [shape.clone(), shape.core(&NODES)] {
+        let mut cluster = Cluster::launch(&shape, &[false; 3]);
+        for node in NODES {
+            cluster.node_mut(node).binary = Some(binary_of(RELEASE));
+            cluster.node_mut(node).start();
+        }
+        wait_for_members(&cluster);
+        let release = || Some(binary_of(RELEASE));
+        for (node, binary) in [(3, None), (1, None), (2, None), (3, release()), (1, release()), (1, None), (3, None)] {
+            replace_under_load(&mut cluster, node, binary);
+        }
+        let change = ["CONFIG", "SET", "requirepass", PASSWORD];
+        assert!(cluster.log_in(2).ask(&change).error().contains("finalize"));
+
+        let load = start_load(&cluster, 1);
+        cli(&cluster, 2, &["upgrade", "finalize", "--password", PASSWORD]).expect("all nodes are upgraded");
+        until("the password can be set", || (cluster.log_in(2).ask(&change) == Reply::ok()).then_some(()));
+        load.advance(500);
+        load.stop().assert_held(&cluster, 3);
+        replace_under_load(&mut cluster, 2, None);
+
+        cluster.node_mut(3).kill();
+        cluster.node(3).lose_disk();
+        let config = cluster.folder().join("node-3.toml");
+        let text = std::fs::read_to_string(&config).unwrap();
+        std::fs::write(config, text.replace("requirepass", "# requirepass")).unwrap();
+        cluster.node_mut(3).start_with(&[]);
+        wait_for_log(&cluster, 3, "set their current password");
+        wait_for_log(&cluster, 1, UNPROVED);
+    }
+}
