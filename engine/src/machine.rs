@@ -41,7 +41,7 @@ pub mod watches;
 pub(crate) use descriptor::growth;
 pub use idempotency::{application, request, source};
 #[doc(hidden)]
-pub use idempotency::{floor, order};
+pub use idempotency::{floor, order, scope};
 #[doc(hidden)]
 pub use keys::collections;
 pub use keys::{kv, scrub, stats, stored, strings};

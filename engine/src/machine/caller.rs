@@ -1,17 +1,20 @@
 //! The authenticated user of a write whose effect may depend on it: a call to a machine, or a party's response in the waiting list.
 //!
 //! The node that has authenticated a client writes the user's name into the command, so that it is forwarded and logged with it. Such
-//! a command needs feature version 5. Those of `default` and of an embedding process name no user.
+//! a command needs feature version 5. Those of `default` and of an embedding process name no user. From feature version 7, the
+//! node also puts every request id into the [scope](super::scope) of its user.
 //!
 //! # Invariants
-//! I1. A host refuses a client's command that already [names a user](user_of).
+//! I1. A host refuses a client's command that already [names a user or a scope](is_stated).
 //! I2. No extension envelope may contain one of these writes, so at most a [`Carried`] is around it.
 
 use super::application::ApplicationId;
 use super::carried::Carried;
 use super::command::{Command, Op};
 use super::order::{Position, encode_envelope};
-use super::{custom, pending};
+use super::scope::Scope;
+use super::{custom, floor, pending};
+use crate::base::feature::FeatureVersion;
 
 /// Returns the user that a valid command names, carried or not.
 #[inline]
@@ -21,20 +24,49 @@ pub fn user_of<'a>(command: &Command<'a>) -> Option<&'a str> {
     if write.op == Op::Pending { pending::user_of(&write) } else { custom::user_of(&write) }
 }
 
-/// Encodes a valid command, carried or not, as sent by `user`, for whom it also reserves the request id. Returns `None` if the
-/// command takes no user.
-///
-/// Cost: it copies a command that takes a user.
+/// Whether a valid command says whose it is, which only a node may do.
+#[inline]
 #[must_use]
-pub fn attribute(command: &Command<'_>, user: &str) -> Option<Vec<u8>> {
-    if command.op != Op::Carry {
-        return Some(encode(&Command { value: &value_for(command, Some(user))?, ..*command }));
+pub fn is_stated(command: &Command<'_>) -> bool {
+    has_scope(command) || user_of(command).is_some()
+}
+
+/// Whether the request id of a valid command has a scope, or the source that it is about.
+#[inline]
+pub(super) fn has_scope(command: &Command<'_>) -> bool {
+    let id = if floor::is_command(command) { Some(command.arguments()) } else { Carried::request_of(command) };
+    id.is_some_and(|id| Scope::split(id).0.is_some())
+}
+
+/// Encodes a valid command, carried or not, as sent by a named user or else by `default`, as far as `version` allows. Returns
+/// `None` if that changes nothing.
+///
+/// Cost: it copies a command that takes a user or has an id of the application's choice.
+#[inline]
+#[must_use]
+pub fn attribute(command: &Command<'_>, user: Option<&str>, version: FeatureVersion) -> Option<Vec<u8>> {
+    if command.op == Op::Carry {
+        attribute_carried(command, user, version)
+    } else if floor::is_command(command) && version >= FeatureVersion::V7 {
+        Some(floor::in_scope(command, Scope::of(user))?.into_bytes())
+    } else {
+        let value = value_for(command, Some(user.filter(|_| version >= FeatureVersion::V5)?))?;
+        let time = if command.op == Op::Pending { pending::response_mark(version) } else { command.time };
+        Some(encode(&Command { value: &value, time, ..*command }))
     }
-    let (carried, write) = Carried::read(command)?;
-    let write = attribute(&write, user)?;
-    let id = carried.request.and_then(ApplicationId::decode).map(|id| id.only_for(user));
-    let carried = Carried { fence: carried.fence, request: id.as_deref().or(carried.request) };
-    Some(encode_envelope(carried, Position::of(command), &write))
+}
+
+fn attribute_carried(command: &Command<'_>, user: Option<&str>, version: FeatureVersion) -> Option<Vec<u8>> {
+    let write = user.and_then(|_| attribute(&Carried::read(command)?.1, user, version));
+    let id = Carried::request_of(command);
+    let reserved = user.filter(|_| write.is_some()).and_then(|user| Some(ApplicationId::decode(id?)?.only_for(user)));
+    let id = reserved.as_deref().or(id);
+    let scoped = id.and_then(|id| Scope::encode(id, user, version));
+    if write.is_none() && scoped.is_none() {
+        return None;
+    }
+    let carried = Carried { request: scoped.as_deref().or(id), ..Carried::read(command)?.0 };
+    Some(encode_envelope(carried, Position::of(command), write.as_deref().unwrap_or(command.value)))
 }
 
 /// Returns the request digest that a write would have had below feature version 5, if it names a user.
@@ -58,7 +90,6 @@ mod tests {
     use core::time::Duration;
 
     use super::*;
-    use crate::base::feature::FeatureVersion;
     use crate::base::ids::EntryId;
     use crate::base::time::LogTime;
     use crate::machine::application::lane;
@@ -78,7 +109,7 @@ mod tests {
     fn a_write_with_a_user_needs_version_5_and_is_still_a_retry_of_one_without() {
         for sent in [confirmation(b""), encode(&Call::new(b"k", "book", b"buy 1").encode().command())] {
             let sent = Command::check(&sent).unwrap();
-            let logged = attribute(&sent, "ann").unwrap();
+            let logged = attribute(&sent, Some("ann"), FeatureVersion::V6).unwrap();
             let logged = Command::check(&logged).unwrap();
             assert_eq!([user_of(&sent), user_of(&logged)], [None, Some("ann")]);
             assert_eq!([sent, logged].map(|it| it.needs_upgrade(FeatureVersion::V4)), [false, true]);
@@ -93,7 +124,7 @@ mod tests {
     fn a_carried_call_keeps_its_token_and_reserves_its_id() {
         let call = Call::new(b"k", "book", b"").with_fence(EntryId::START);
         let call = call.with_id(b"7", Duration::from_secs(1)).unwrap();
-        let logged = attribute(&call.command(&mut Vec::new()), "ann").unwrap();
+        let logged = attribute(&call.command(&mut Vec::new()), Some("ann"), FeatureVersion::V6).unwrap();
         let logged = Command::check(&logged).unwrap();
         assert_eq!(user_of(&logged), Some("ann"));
         assert_eq!(Carried::read(&logged).unwrap().0.fence, Some(EntryId::START));
@@ -103,21 +134,26 @@ mod tests {
     #[test]
     fn the_id_of_a_lane_is_reserved_too() {
         let (id, write) = (lane::encode(b"a", 1, LogTime(1)), confirmation(b""));
-        let logged = attribute(&Carried { fence: None, request: Some(&id) }.around(&write), "ann").unwrap();
+        let logged =
+            attribute(&Carried { fence: None, request: Some(&id) }.around(&write), Some("ann"), FeatureVersion::V6)
+                .unwrap();
         assert!(ApplicationId::decode(Command::check(&logged).unwrap().key).is_some_and(|id| id.has_owner()));
     }
 
     #[test]
     fn bytes_behind_a_confirmation_do_not_become_part_of_its_user() {
         let sent = confirmation(&[10, 0, 0, 0, b'b', b'o', b'b']);
-        let logged = attribute(&Command::check(&sent).unwrap(), "ann").unwrap();
+        let logged = attribute(&Command::check(&sent).unwrap(), Some("ann"), FeatureVersion::V6).unwrap();
         assert_eq!(user_of(&Command::check(&logged).unwrap()), Some("ann"));
     }
 
     #[test]
     fn other_commands_take_no_user() {
-        assert_eq!(attribute(&Command::new(Op::Set, b"k"), "ann"), None);
-        assert_eq!(attribute(&Call::query(b"k", "book", b"").encode().command(), "ann"), None);
+        assert_eq!(attribute(&Command::new(Op::Set, b"k"), Some("ann"), FeatureVersion::V6), None);
+        assert_eq!(
+            attribute(&Call::query(b"k", "book", b"").encode().command(), Some("ann"), FeatureVersion::V6),
+            None
+        );
     }
 
     #[test]

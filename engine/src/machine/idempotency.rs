@@ -6,9 +6,11 @@ pub mod floor;
 #[doc(hidden)]
 pub mod order;
 pub mod request;
+#[doc(hidden)]
+pub mod scope;
 pub mod source;
 
-use super::answer::{Answer, AnswerSink};
+use super::answer::AnswerSink;
 use super::carried::Carried;
 use super::command::{Command, Op};
 use super::descriptor::{Descriptor, Fencing, INTERNAL, Keys};
@@ -21,7 +23,7 @@ use crate::base::ids::Slot;
 use crate::util::lazy_box::LazyBox;
 
 use request::{ANSWER_BYTES_MAX, Answered, Verdict};
-use source::{SourceProgress, Turn, source_of};
+use source::{Message, SourceProgress, Turn};
 
 pub(super) const OPS: &[Op] = &[Op::Carry, Op::SessionTime, Op::RequestClose, Op::RequestForget, Op::RequestInfo];
 
@@ -69,13 +71,13 @@ pub(super) struct Attempt<'a> {
 }
 
 impl Requests {
-    fn knows(&self, &Attempt { at, turn, first, .. }: &Attempt<'_>, message: (&[u8], u64)) -> bool {
+    fn knows(&self, &Attempt { at, turn, first, .. }: &Attempt<'_>, message: Message<'_>) -> bool {
         source::is_known(&self.sources, at.slot, message, turn) || floor::covers(&self.sources, first, message)
     }
 
     pub(super) fn is_new(&self, attempt: &Attempt<'_>) -> bool {
         let &Attempt { at, id, .. } = attempt;
-        match source_of(id) {
+        match Message::of(id) {
             Some(message) => !self.knows(attempt, message),
             None => matches!(request::verdict(&self.answered, at.slot, at.time, id), Verdict::New),
         }
@@ -86,9 +88,9 @@ impl Requests {
         // Later entries depend on what the leader has evaluated, so that is never refused.
         if evaluation::is_effects(&attempt.write) || self.admits(attempt, answer) {
             return true;
-        } else if source_of(attempt.id).is_none() && self.is_new(attempt) {
+        } else if Message::of(attempt.id).is_none() && self.is_new(attempt) {
             // The table is full. A replica that installs a snapshot may hold shorter answers, and so have room for this one.
-            self.answered.resend(attempt.at.slot, request::record_name(attempt.id));
+            request::resend(&mut self.answered, attempt.at.slot, attempt.id);
         }
         false
     }
@@ -106,8 +108,10 @@ impl Requests {
     /// As [`Requests::admit`], without any effect.
     pub(super) fn admits(&self, attempt: &Attempt<'_>, answer: &mut AnswerSink<'_>) -> bool {
         let &Attempt { at, id, write, .. } = attempt;
-        match source_of(id) {
-            Some(message) if self.knows(attempt, message) => answer.word(source::DUPLICATE),
+        match Message::of(id) {
+            Some(message) if self.knows(attempt, message) => {
+                source::repeat(&self.sources, at.slot, message, &write, answer)
+            }
             Some(_) if self.sources.is_full(at.slot) => request::refuse_full(answer),
             Some(_) => return true,
             None => match request::verdict(&self.answered, at.slot, at.time, id) {
@@ -122,9 +126,9 @@ impl Requests {
     }
 
     pub(super) fn record(&mut self, &Attempt { at, turn, id, write, .. }: &Attempt<'_>, answer: &[u8]) {
-        match source_of(id) {
-            Some(_) if matches!(Answer::read(answer), Some((Answer::Error(why), _)) if source::is_passing(why)) => {}
-            Some(message) => source::note(&mut self.sources, at.slot, message, turn),
+        match Message::of(id) {
+            Some(message) if source::is_retryable(message.source.scope, &write, answer) => {}
+            Some(message) => source::record(&mut self.sources, at.slot, (message, &write), turn),
             None => request::keep(&mut self.answered, at, id, &write, answer),
         }
     }

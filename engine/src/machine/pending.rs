@@ -35,7 +35,7 @@ use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::time::LogTime;
 
 pub(super) use module::{OPS, WaitingList, describe};
-pub(super) use user::{user_of, value_for};
+pub(super) use user::{response_mark, user_of, value_for};
 
 /// Most requests that wait, or are kept, in one slot.
 pub const WAITING_PER_SLOT_MAX: usize = 100_000;

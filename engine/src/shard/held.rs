@@ -26,6 +26,7 @@ use crate::machine::command::{Change, Command, changes_of};
 use crate::machine::extension::evaluation::{has_reply, is_effects, is_script};
 use crate::machine::proposed;
 use crate::machine::read_through::is_read_through_error;
+use crate::machine::scope::Scope;
 use crate::util::flat::{FlatMap, FlatSet};
 
 /// Well within the time after which the core cancels a cutover.
@@ -97,7 +98,7 @@ impl Keys {
 
 /// Returns the request id of a command, and the key to whose slot that belongs.
 fn request_id(command: &Command<'_>) -> Option<[Box<[u8]>; 2]> {
-    let id = Carried::request_of(command).filter(|id| !id.is_empty())?;
+    let (_, id) = Scope::split(Carried::request_of(command).filter(|id| !id.is_empty())?);
     Some([id.into(), command.executed().routing_key().into()])
 }
 

@@ -86,10 +86,10 @@ fn the_stored_reply_of_a_script_is_not_for_a_user_who_may_read_less() {
         let first = run(&mut ann, &request);
         assert!(first.contains("hidden"), "{first}");
         for other in [&mut bob, &mut eve] {
-            assert!(run(other, &request).ends_with("-DUPLICATE"), "{request}");
+            let reply = run(other, &request);
+            assert!(reply.contains('-') && !reply.contains("hidden"), "{request}: {reply}");
         }
         assert_eq!(run(&mut ann, &request), first);
-        assert!(request.starts_with("REQUEST.ID") || run(&mut admin, &request) == first, "{request}");
     }
     for command in ["STATUS", "CLOSE"] {
         let status = show(&ask(&mut bob, &format!("REQUEST.{command} {{t}}open {session}-1")));

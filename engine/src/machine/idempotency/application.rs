@@ -11,7 +11,8 @@
 //!
 //! The node that receives a request fills in the retention, so replicas agree on it whatever their own configuration.
 //!
-//! What a script may read depends on its user, so from feature version 4 the id of one is preceded by its owner.
+//! What a script may read depends on its user, so from feature version 4 the id of one is preceded by its owner. From feature
+//! version 7, each user has ids [of its own](super::scope).
 //!
 //! # Time and units
 //! Logged time, which pauses while a group has no leader.
@@ -34,6 +35,8 @@ const DEADLINE: &[u8; 4] = b"\0end";
 const OWNER: &[u8; 4] = b"\0own";
 /// The bytes of a record's name before the application's id.
 const SCOPE_BYTES: usize = 1 + size_of::<u64>();
+/// The longest name of a record.
+pub(super) const NAME_BYTES_MAX: usize = SCOPE_BYTES + REQUEST_ID_BYTES_MAX;
 
 /// A digest of what a request asks for. Two requests with the same id must agree on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -4,13 +4,16 @@
 //! replaces those of all slots that are no higher, and still stops a late copy or a second producer that lags behind. It lies in the
 //! group's first slot, which a snapshot reaches first, and every successor gets it.
 //!
+//! A command with a [scope](super::scope) raises only that user's floor. It forgets all records that the user's messages would see.
+//!
 //! # Bounds
 //! A command looks at each slot of its group that has records.
 
-use core::ops::Bound::{Included, Unbounded};
+use core::ops::Bound::Unbounded;
 
 use super::request::REQUEST_ID_BYTES_MAX;
-use super::source::{SourceProgress, Turn, note};
+use super::scope::{Name, Scope, overlaps};
+use super::source::{self, Message, SourceProgress, Turn};
 use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
@@ -55,6 +58,12 @@ pub fn is_command(command: &Command<'_>) -> bool {
     command.is_extension() && command.module() == MODULE
 }
 
+/// Encodes a command of this module in a scope, unless all users share its source.
+pub(in crate::machine) fn in_scope(command: &Command<'_>, scope: Scope) -> Option<Encoded> {
+    let source = scope.encode_source(command.arguments())?;
+    Some(Encoded::new([MODULE, command.subcommand()], command.key, &source, None).with_time(command.time))
+}
+
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
     const FORGETS: Descriptor =
         Descriptor { is_valid: Some(is_valid), ..Descriptor::write("request.session", Keys::All, |_| 0) };
@@ -66,7 +75,7 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
 }
 
 fn is_valid(command: &Command<'_>) -> bool {
-    let source = command.arguments();
+    let (_, source) = Scope::split(command.arguments());
     source.first().is_some_and(u8::is_ascii_alphabetic)
         && source.len() <= REQUEST_ID_BYTES_MAX
         && command.time >= 0
@@ -80,36 +89,43 @@ pub(in crate::machine) fn apply(
     command: &Command<'_>,
     answer: &mut AnswerSink<'_>,
 ) {
-    let (source, verb, first) = (command.arguments(), command.subcommand(), kv.slots().first);
-    let (floor, own) = (command.time.cast_unsigned(), [&[MARKER][..], source].concat());
-    let mut ended = Vec::new();
-    let mut find = |slot: Slot, start: &[u8]| {
-        let is_named = |name: &[u8]| if verb == FORGET_PREFIX { name.starts_with(start) } else { name == start };
-        let named = sources.range(slot, (Included(start), Unbounded)).take_while(|(name, _)| is_named(name));
-        let named = named.filter(|(name, _)| name[start.len()..].iter().all(u8::is_ascii_digit));
-        let named = named.filter(|(_, record)| verb != RAISE || record.number() <= floor);
-        ended.extend(named.map(|(name, _)| (slot, name.to_vec())));
+    let ((scope, source), verb) = (Scope::split(command.arguments()), command.subcommand());
+    let (first, floor, source) = (kv.slots().first, command.time.cast_unsigned(), Name::new(scope, source));
+    let (own, mut ended) = (Name { kind: Some(MARKER), ..source }, Vec::new());
+    let mut find = |slot: Slot, name: Name<'_>| {
+        if verb == FORGET_PREFIX {
+            let named = sources.range(slot, (Unbounded, Unbounded)).filter(|(stored, _)| has_prefix(stored, name));
+            ended.extend(named.map(|(stored, _)| (slot, stored.to_vec())));
+        } else {
+            let named = name.visible(sources, slot);
+            let named = named.filter(|(it, record)| verb == FORGET || (it.scope == scope && record.number() <= floor));
+            ended.extend(named.map(|(it, _)| (slot, it.stored().to_vec())));
+        }
     };
     sources.slots(..).for_each(|slot| find(slot, source));
-    find(first, &own);
+    find(first, own);
     ended.iter().for_each(|(slot, name)| sources.change(*slot, name, |record| *record = None));
     if verb == RAISE && kv.coverage().reaches(first) {
-        raise_record(sources, first, &own, floor);
+        raise_record(sources, first, &own.stored(), floor);
     }
     answer.int(kv.slots().last.0.into());
 }
 
+/// Whether a record is visible in the scope of `prefix`, and its name is that prefix and digits.
+fn has_prefix(stored: &[u8], prefix: Name<'_>) -> bool {
+    let name = Name::read(prefix.kind, stored).filter(|name| overlaps(name.scope, prefix.scope));
+    name.and_then(|name| name.name.strip_prefix(prefix.name)).is_some_and(|rest| rest.iter().all(u8::is_ascii_digit))
+}
+
 fn raise_record(sources: &mut Table<SourceProgress>, first: Slot, name: &[u8], floor: u64) {
     if sources.get(first, name).is_none_or(|record| record.number() < floor) {
-        note(sources, first, (name, floor), Turn::InOrder);
+        source::raise(sources, first, name, (floor, None), Turn::InOrder);
     }
 }
 
 /// Whether a message is at or below the floor of its source, in the group that begins at `first`.
-pub(super) fn covers(sources: &Table<SourceProgress>, first: Slot, (source, number): (&[u8], u64)) -> bool {
-    let mut name = [MARKER; 1 + REQUEST_ID_BYTES_MAX];
-    name[1..=source.len()].copy_from_slice(source);
-    sources.get(first, &name[..=source.len()]).is_some_and(|floor| number <= floor.number())
+pub(super) fn covers(sources: &Table<SourceProgress>, first: Slot, Message { source, number }: Message<'_>) -> bool {
+    Name { kind: Some(MARKER), ..source }.visible(sources, first).any(|(_, floor)| number <= floor.number())
 }
 
 /// Whether a record is a floor, which does not stay with its slot.

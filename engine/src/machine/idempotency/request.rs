@@ -22,8 +22,9 @@
 
 use core::num::NonZeroU32;
 
-use super::application::ApplicationId;
-use super::source::is_passing;
+use super::application::{ApplicationId, Lifetime};
+use super::scope::{Name, Scope};
+use super::source::is_retryable;
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::planted;
 use crate::base::time::LogTime;
@@ -177,13 +178,16 @@ pub(in crate::machine) enum Verdict<'a> {
 
 /// Returns what is known of a request that comes at `time`.
 pub(super) fn verdict<'a>(answered: &'a Table<Answered>, slot: Slot, time: LogTime, name: &[u8]) -> Verdict<'a> {
+    let (scope, name) = Scope::split(name);
     if let Some(id) = ApplicationId::decode(name) {
         if id.has_expired(time) {
             return Verdict::Over;
         }
-        let known = answered
-            .get(slot, id.name())
-            .filter(|known| time < known.until && !planted::is(planted::common::REQUEST_ID_IGNORED));
+        let is_live = |known: &&Answered| time < known.until && !planted::is(planted::common::REQUEST_ID_IGNORED);
+        let known = match name_in_scope(scope, &id) {
+            Some(name) => name.visible(answered, slot).map(|(_, known)| known).find(is_live),
+            None => answered.get(slot, id.name()).filter(is_live),
+        };
         return match known {
             Some(last) if id.is_in_lane() && last.command < id.digest() => Verdict::New,
             Some(last) if id.is_in_lane() && last.command > id.digest() => Verdict::Over,
@@ -205,7 +209,7 @@ pub(super) fn verdict<'a>(answered: &'a Table<Answered>, slot: Slot, time: LogTi
 
 /// Stores the reply to an executed request, unless it is a retryable `OVERLOAD`.
 pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command: &Command<'_>, answer: &[u8]) {
-    let is_receipt = evaluation::is_receipt(command);
+    let (is_receipt, (scope, name)) = (evaluation::is_receipt(command), Scope::split(name));
     let report = if evaluation::is_effects(command) { evaluation::Report::of(answer) } else { None };
     let answer = report.map_or(answer, |report| report.reply());
     let error = refusal(answer);
@@ -223,10 +227,10 @@ pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command:
         _ => Kept::Answer(Key::new(answer)),
     };
     let Some(id) = ApplicationId::decode(name) else {
-        return put(answered, (at.slot, at.id), name, command.request_digest(), kept);
+        return put(answered, (at.slot, at.id), (scope, name), command.request_digest(), kept);
     };
     // An application cannot choose a new id for its next attempt, so these refusals do not use it up.
-    if is_receipt || id.is_in_lane() || (!matches!(kept, Kept::Aborted) && !error.is_some_and(is_passing)) {
+    if is_receipt || id.is_in_lane() || (!matches!(kept, Kept::Aborted) && !is_retryable(scope, command, answer)) {
         let record = Answered {
             id: at.id,
             until: id.until(at.time),
@@ -235,7 +239,9 @@ pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command:
             is_application: true,
             user: id.user(),
         };
-        if !id.is_in_lane() {
+        if let Some(name) = name_in_scope(scope, &id) {
+            return answered.put(at.slot, &name.stored(), record);
+        } else if !id.is_in_lane() {
             return answered.put(at.slot, id.name(), record);
         }
         answered.update(at.slot, id.name(), at.time, |replaced| {
@@ -269,14 +275,33 @@ pub(super) fn raise_number(
     });
 }
 
-/// Returns the name under which the reply to a request is stored.
+/// Returns what all attempts of a request have in common, with a scope or without.
 pub(in crate::machine) fn record_name(id: &[u8]) -> &[u8] {
+    let (_, id) = Scope::split(id);
     ApplicationId::decode(id).map_or(id, |id| id.name())
 }
 
-fn put(answered: &mut Table<Answered>, (slot, id): (Slot, EntryId), name: &[u8], command: u64, kept: Kept) {
+/// Returns the name of an id's record, if each user has its own.
+fn name_in_scope<'a>(scope: Option<Scope>, id: &ApplicationId<'a>) -> Option<Name<'a>> {
+    matches!(id.lifetime(), Lifetime::For(_)).then(|| Name::new(scope, id.name()))
+}
+
+/// Has the snapshots in progress send the record of a request again, or its absence.
+pub(super) fn resend(answered: &mut Table<Answered>, slot: Slot, request: &[u8]) {
+    let (scope, id) = Scope::split(request);
+    let stored = ApplicationId::decode(id).and_then(|id| name_in_scope(scope, &id)).map(Name::stored);
+    answered.resend(slot, stored.as_deref().unwrap_or(record_name(request)));
+}
+
+fn put(
+    answered: &mut Table<Answered>,
+    (slot, id): (Slot, EntryId),
+    (scope, name): (Option<Scope>, &[u8]),
+    command: u64,
+    kept: Kept,
+) {
     let until = end_of(session_of(name).expect("looked at before"));
-    let record = Answered { id, until, command, kept, is_application: false, user: None };
+    let record = Answered { id, until, command, kept, is_application: false, user: scope.map(Scope::short) };
     answered.put(slot, name, record);
 }
 
@@ -293,10 +318,14 @@ impl Answered {
 
     /// Answers a request again.
     pub(super) fn repeat(&self, id: &[u8], command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        let is_same = ApplicationId::decode(id).map_or_else(
-            || self.command == command.request_digest() || Some(self.command) == digest_without_user(command),
-            |id| id.repeats(self.command, self.user),
-        );
+        let (scope, id) = Scope::split(id);
+        // A session is unique, so its ids have one record for all users.
+        let is_same_in_session = || {
+            self.user.zip(scope).is_none_or(|(user, scope)| user == scope.short())
+                && (self.command == command.request_digest() || Some(self.command) == digest_without_user(command))
+        };
+        let is_same =
+            ApplicationId::decode(id).map_or_else(is_same_in_session, |id| id.repeats(self.command, self.user));
         match &self.kept {
             Kept::Answer(_) | Kept::TooLong | Kept::Aborted | Kept::OfMachine(_) if !is_same => {
                 answer.error_with(|| {
@@ -360,7 +389,7 @@ pub(super) fn close(
         return refuse_unknown(answer);
     }
     if let Verdict::New = verdict(answered, slot, time, name) {
-        put(answered, (slot, id), name, 0, Kept::Closed);
+        put(answered, (slot, id), (None, name), 0, Kept::Closed);
     }
     read(answered, slot, time, name, answer);
 }
@@ -394,6 +423,10 @@ pub(in crate::machine) fn read(
     name: &[u8],
     answer: &mut AnswerSink<'_>,
 ) {
+    // Only a node may name a scope.
+    if Scope::split(name).0.is_some() {
+        return refuse_unknown(answer);
+    }
     match verdict(answered, slot, time, name) {
         Verdict::Known(Answered { kept: Kept::Closed, .. }) => answer.word("NEVER"),
         Verdict::Known(Answered { id, kept, .. }) => {

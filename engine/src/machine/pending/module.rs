@@ -1,5 +1,6 @@
 //! The descriptors of the waiting list, and its module.
 
+use super::user::is_marked;
 use super::{PENDING_ID_BYTES_MAX, Pending, PendingQuestion, PendingVerb, Terms, user_of};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
@@ -30,6 +31,7 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
                 &Descriptor { since: FeatureVersion::V5, ..SUBMIT }
             }
             PendingVerb::Submit => &SUBMIT,
+            PendingVerb::Confirm if is_marked(command) => &Descriptor { since: FeatureVersion::V7, ..CONFIRM },
             PendingVerb::Confirm if user_of(command).is_some() => &Descriptor { since: FeatureVersion::V5, ..CONFIRM },
             PendingVerb::Confirm => &CONFIRM,
             PendingVerb::Cancel => &Descriptor { name: "waitlist.cancel", ..SUBMIT },

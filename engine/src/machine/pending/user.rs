@@ -1,13 +1,24 @@
-//! Requests whose parties must respond as their own [users](crate::machine::caller).
+//! Which [users](crate::machine::caller) may respond for a party.
 //!
-//! Such terms have one more item, which is empty. A response has its user as one more item, which is not stored.
+//! | Terms | Encoding | A named user responds | `default` responds |
+//! |---|---|---|---|
+//! | Plain | | As itself, if the response is [marked](response_mark) | As anyone |
+//! | Authenticated | One more item, which is empty | As itself | Not at all |
+//! | Delegated | One more byte | As anyone | As anyone |
+//!
+//! Older releases store that byte and ignore it, so a gateway can ask for delegation before the upgrade is finalized.
+//! A response has its user as one more item, which is not stored.
 
 use super::{PendingVerb, Said, Terms};
+use crate::base::feature::FeatureVersion;
 use crate::machine::command::{Command, items, push_item};
 use crate::machine::leases::lease::shown;
 
 const TERMS_LEN: usize = 8;
 const SAID_LEN: usize = 5;
+const DELEGATED: u8 = b'd';
+/// The `time` of a response whose user needs the request's leave to respond for another party.
+const OWN_NAME: i64 = 1 << 22;
 
 impl Terms<'_> {
     /// As [`encode`](Self::encode), for a request that accepts a party's response only from the user of that name. It needs
@@ -22,6 +33,29 @@ impl Terms<'_> {
     pub fn is_authenticated(value: &[u8]) -> bool {
         items(value).nth(TERMS_LEN).is_some()
     }
+
+    /// As [`encode`](Self::encode), for a request that accepts a party's response from any user.
+    pub fn encode_delegated(&self, out: &mut Vec<u8>) {
+        self.encode(out);
+        out.push(DELEGATED);
+    }
+
+    /// Whether valid terms were [encoded as delegated](Self::encode_delegated).
+    #[must_use]
+    pub fn is_delegated(value: &[u8]) -> bool {
+        let items_bytes: usize = items(value).map(|item| size_of::<u32>() + item.len()).sum();
+        value[items_bytes..] == [DELEGATED]
+    }
+}
+
+/// Returns the `time` of a named user's response. It is no part of the request digest, so a retry may have another.
+pub(in crate::machine) fn response_mark(version: FeatureVersion) -> i64 {
+    if version >= FeatureVersion::V7 { OWN_NAME } else { 0 }
+}
+
+/// Whether a response names its user and has the mark of feature version 7.
+pub(super) fn is_marked(write: &Command<'_>) -> bool {
+    write.time == OWN_NAME && user_of(write).is_some()
 }
 
 /// Returns the user that a write to the waiting list names.
@@ -42,11 +76,16 @@ pub(in crate::machine) fn value_for(write: &Command<'_>, user: Option<&str>) -> 
 
 /// Returns why the sender of a response may not speak for its party under these encoded terms.
 pub(super) fn refuse(terms: &[u8], write: &Command<'_>, said: &Said<'_>) -> Option<String> {
-    (Terms::is_authenticated(terms) && user_of(write).map(str::as_bytes) != Some(said.by)).then(|| {
+    if user_of(write).map(str::as_bytes) == Some(said.by) {
+        return None;
+    }
+    let (id, by) = (shown(said.id), shown(said.by));
+    if Terms::is_authenticated(terms) {
+        return Some(format!("NOPERM the parties of {id} are authenticated; log in as the named user {by}"));
+    }
+    (is_marked(write) && !Terms::is_delegated(terms)).then(|| {
         format!(
-            "NOPERM the parties of {} are authenticated; log in as the named user {}",
-            shown(said.id),
-            shown(said.by)
+            "NOPERM a user may respond to {id} only under its own name; log in as {by}, or submit requests as DELEGATED"
         )
     })
 }

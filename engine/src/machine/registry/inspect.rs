@@ -55,6 +55,7 @@ impl<'a> Command<'a> {
         let id = Carried::request_of(self).and_then(ApplicationId::decode);
         let own = if Position::of(self).is_some() { own.max(FeatureVersion::V6) } else { own };
         let own = id.map_or(own, |id| own.max(id.min_version()));
+        let own = if crate::machine::caller::has_scope(self) { own.max(FeatureVersion::V7) } else { own };
         let own = if is_revised { own.max(FeatureVersion::V3) } else { own };
         let is_unlimited = Extension::of(&command).is_some_and(|extension| extension.is_unlimited());
         let own = if is_unlimited || transaction::is_long(&command) { own.max(FeatureVersion::V5) } else { own };

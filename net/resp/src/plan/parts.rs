@@ -9,6 +9,7 @@ use quorate_engine::machine::application::{ApplicationId, Contents};
 use quorate_engine::machine::caller;
 use quorate_engine::machine::command::{Command, HEAD_BYTES, push_item};
 use quorate_engine::machine::extension::{Encoded, decimal};
+use quorate_engine::machine::scope::Scope;
 use quorate_engine::slots::slot_of;
 
 use super::PlanError;
@@ -194,11 +195,19 @@ impl Parts {
     /// Puts the name of the client's user into the planned command, if that takes one and the feature version allows.
     #[doc(hidden)]
     pub fn attribute_to_user(&mut self) {
-        let user = self.user().filter(|_| self.version >= FeatureVersion::V5);
-        if let Some(bytes) = user.and_then(|user| caller::attribute(&self.only_command()?, user)) {
+        if let Some(bytes) =
+            self.user().and_then(|user| caller::attribute(&self.only_command()?, Some(user), self.version))
+        {
             self.bytes.clone_from(&bytes);
             self.ends[0].1 = bytes.len();
         }
+    }
+
+    /// Returns a request id as it is logged for the client's user.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn scope_id(&self, id: Vec<u8>) -> Vec<u8> {
+        Scope::encode(&id, self.user(), self.version).unwrap_or(id)
     }
 
     fn user(&self) -> Option<&str> {

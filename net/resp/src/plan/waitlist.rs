@@ -39,10 +39,11 @@ pub(crate) fn submit(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, P
         return Err(PlanError::Terms { fault });
     }
     let mut value = Vec::new();
-    if options.is_authenticated {
-        terms.encode_authenticated(&mut value);
-    } else {
-        terms.encode(&mut value);
+    match (options.is_authenticated, options.is_delegated) {
+        (true, true) => return Err(PlanError::Terms { fault: "AUTHENTICATED excludes DELEGATED; give one of them" }),
+        (true, false) => terms.encode_authenticated(&mut value),
+        (false, true) => terms.encode_delegated(&mut value),
+        (false, false) => terms.encode(&mut value),
     }
     let flags = Flags(PendingVerb::Submit as u8);
     let command = Command { flags, time: options.ttl, value: &value, ..request.command(Op::Pending) };
@@ -121,16 +122,17 @@ struct Submitted {
     ttl: i64,
     keep: u64,
     is_authenticated: bool,
+    is_delegated: bool,
 }
 
 impl Submitted {
     fn read(request: &Request<'_>) -> Result<Self, PlanError> {
         let (none, mut ttl, mut keep, mut need, mut party_count) = (Vec::new, 0, KEEP_NS, None, 0);
         let (mut parties, mut must, mut matching, mut fields) = (none(), none(), none(), none());
-        let mut is_authenticated = false;
+        let (mut is_authenticated, mut is_delegated) = (false, false);
         let mut args = request.args.skip(4).iter();
         while let Some(text) = args.next() {
-            let known = "NEED, OF, MUST, MATCH, FIELD name value, PX, KEEP and AUTHENTICATED";
+            let known = "NEED, OF, MUST, MATCH, FIELD name value, PX, KEEP, AUTHENTICATED and DELEGATED";
             let unknown = || PlanError::Word { word: RejectedWord::new(text), known };
             let word = Word::new(text);
             if word.as_bytes() == b"FIELD" {
@@ -138,6 +140,9 @@ impl Submitted {
                 continue;
             } else if text.eq_ignore_ascii_case(b"AUTHENTICATED") {
                 is_authenticated = true;
+                continue;
+            } else if text.eq_ignore_ascii_case(b"DELEGATED") {
+                is_delegated = true;
                 continue;
             }
             let value = args.next().ok_or_else(unknown)?;
@@ -159,7 +164,7 @@ impl Submitted {
         }
         let fault = "missing NEED; give a count, ALL or MAJORITY";
         let need = need.ok_or(PlanError::Terms { fault })?;
-        Ok(Self { need, party_count, parties, must, matching, fields, ttl, keep, is_authenticated })
+        Ok(Self { need, party_count, parties, must, matching, fields, ttl, keep, is_authenticated, is_delegated })
     }
 }
 

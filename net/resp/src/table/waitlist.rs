@@ -84,7 +84,11 @@ pub(super) static ROWS: &[CommandRow] = &[
             FIELDS,
             Argument::integer("milliseconds").token("PX").optional(),
             Argument::integer("milliseconds").token("KEEP").optional(),
-            Argument::word("authenticated", "AUTHENTICATED").optional(),
+            Argument::one_of(
+                "responders",
+                &[Argument::word("authenticated", "AUTHENTICATED"), Argument::word("delegated", "DELEGATED")],
+            )
+            .optional(),
         ])
         .planner(waitlist::submit),
     row("waitlist.why", 3, &[Flags::READONLY])

@@ -7,16 +7,18 @@ use quorate::client::blocking::Client;
 use quorate::config::Config;
 use quorate::machine::{Call, Context, Machine, Machines, RestoreError};
 use quorate::node::{Birth, Node};
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::machine::application::{ApplicationId, Contents};
 use quorate_engine::machine::caller;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::pending::{PendingVerb, Said};
 
-use super::{create, log_in, log_in_natively};
+use super::{PASSWORD, create, log_in, log_in_natively};
 use crate::daemons::{Cluster, DEADLINE, Shape, until};
 use crate::leases::{field, granted, text};
 use crate::redis_tools::ask;
-use crate::resp::Reply;
+use crate::resp::{Reply, Resp};
 
 /// Replies with its caller.
 struct Who;
@@ -86,16 +88,16 @@ fn a_machine_sees_its_caller_whose_request_ids_are_its_own() {
             assert_eq!(ask(&mut ann, line), Reply::bulk("ann"), "{line}");
         }
         assert_eq!(ask(&mut cluster.connect(node), "MACHINE.CALL k who x"), Reply::bulk("nobody"));
-        assert!(ask(&mut bob, once).is_error("DUPLICATE"));
+        assert_eq!(ask(&mut bob, once), Reply::bulk("bob"));
 
         let [mut ann, mut bob] = ["ann", "bob"].map(|user| log_in_natively(&cluster, node, user));
         bob.set_direct_routing(false);
         assert_eq!(bob.call(b"k", "who", b"x").unwrap(), b"bob");
         assert_eq!(ann.execute(&retry).unwrap().into_optional().unwrap().unwrap(), b"ann");
-        assert_refused(&mut bob, &retry, "DUPLICATE");
+        assert_eq!(bob.execute(&retry).unwrap().into_optional().unwrap().unwrap(), b"bob");
     }
 
-    let stated = caller::attribute(&call.encode().command(), "ann").unwrap();
+    let stated = caller::attribute(&call.encode().command(), Some("ann"), FeatureVersion::V6).unwrap();
     for mut client in [log_in_natively(&cluster, 1, "bob"), Client::connect(cluster.client(1)).unwrap()] {
         assert_refused(&mut client, &Command::check(&stated).unwrap(), "NOPERM");
         assert_refused(&mut client, &Carried { fence: None, request: Some(retry.key) }.around(&stated), "NOPERM");
@@ -122,7 +124,8 @@ fn an_authenticated_party_responds_only_as_its_own_user() {
     Said { id: b"1", by: b"bob", refusal: None, fields: b"" }.encode(&mut value);
     let confirm =
         Command { flags: Flags(PendingVerb::Confirm as u8), value: &value, ..Command::new(Op::Pending, b"w") };
-    let (stated, mut native) = (caller::attribute(&confirm, "bob").unwrap(), log_in_natively(&cluster, 2, "ann"));
+    let (stated, mut native) =
+        (caller::attribute(&confirm, Some("bob"), FeatureVersion::V6).unwrap(), log_in_natively(&cluster, 2, "ann"));
     assert_refused(&mut native, &confirm, "NOPERM");
     assert_refused(&mut native, &Command::check(&stated).unwrap(), "NOPERM");
 
@@ -130,8 +133,74 @@ fn an_authenticated_party_responds_only_as_its_own_user() {
     log_in(&cluster, 3, "bob");
     log_in_natively(&cluster, 3, "bob").execute(&confirm).unwrap();
     assert_eq!(state(ask(admin, "WAITLIST.GET w 1")), "APPROVED");
-
-    assert_eq!(state(ask(admin, "WAITLIST.SUBMIT w 2 p NEED 1")), "PENDING");
-    assert_eq!(state(ask(ann, "WAITLIST.CONFIRM w 2 bob")), "APPROVED");
     nodes.into_iter().for_each(Node::stop);
+}
+
+fn start_daemons(shape: &Shape) -> Cluster {
+    let cluster = Cluster::start(shape);
+    create(&cluster, "ann", "~* +@all");
+    create(&cluster, "bob", "~* +@all");
+    cluster
+}
+
+#[test]
+fn a_named_user_responds_for_another_party_only_if_the_request_is_delegated() {
+    let cluster = start_daemons(&Shape::one());
+    let state = |reply: Reply| text(&field(&reply, "state"));
+    let (admin, ann) = (&mut cluster.connect(1), &mut log_in(&cluster, 1, "ann"));
+    assert_eq!(state(ask(ann, "WAITLIST.SUBMIT w 1 p NEED 2")), "PENDING");
+    assert_eq!(state(ask(ann, "WAITLIST.CONFIRM w 1 ann")), "PENDING");
+    for line in [
+        "WAITLIST.CONFIRM w 1 bob",
+        "WAITLIST.CONFIRM w 1 eve REJECT no",
+        "REQUEST.RUN w ID 1 DO WAITLIST.CONFIRM w 1 bob",
+    ] {
+        assert!(ask(ann, line).is_error("NOPERM"), "{line}");
+    }
+    let mut value = Vec::new();
+    Said { id: b"1", by: b"bob", refusal: None, fields: b"" }.encode(&mut value);
+    let confirm =
+        Command { flags: Flags(PendingVerb::Confirm as u8), value: &value, ..Command::new(Op::Pending, b"w") };
+    assert_refused(&mut log_in_natively(&cluster, 1, "ann"), &confirm, "NOPERM");
+    assert_eq!(state(ask(admin, "WAITLIST.GET w 1")), "PENDING");
+    assert_eq!(state(ask(admin, "WAITLIST.CONFIRM w 1 bob")), "APPROVED");
+
+    assert!(ask(ann, "WAITLIST.SUBMIT w 2 p NEED 1 DELEGATED AUTHENTICATED").is_error("ERR"));
+    assert_eq!(state(ask(ann, "WAITLIST.SUBMIT w 2 p NEED 1 DELEGATED")), "PENDING");
+    assert_eq!(state(ask(ann, "WAITLIST.CONFIRM w 2 bob")), "APPROVED");
+}
+
+#[test]
+fn request_ids_and_sources_belong_to_their_user_on_every_protocol() {
+    let cluster = start_daemons(&Shape::three().standalone());
+    let mut increment = Vec::new();
+    Command { number: 1, ..Command::new(Op::Increment, b"native") }.encode_into(&mut increment);
+    let id = ApplicationId::encode(b"native", b"order-1", Contents::default(), Duration::from_secs(600)).unwrap();
+    let [by_id, by_number] =
+        [&id[..], b"feed#1"].map(|id| Carried { fence: None, request: Some(id) }.around(&increment));
+    for node in 1..=3 {
+        for (count, user) in (1..).zip([None, Some("ann"), Some("bob")]) {
+            let mut resp = user.map_or_else(|| cluster.connect(node), |user| log_in(&cluster, node, user));
+            let mut standalone = Resp::try_connect(&cluster.standalone(node)).unwrap();
+            user.inspect(|user| assert_eq!(standalone.ask(&["AUTH", user, PASSWORD]), Reply::ok()));
+            for client in [&mut resp, &mut standalone] {
+                assert_eq!(ask(client, "REQUEST.RUN sold ID order-1 DO INCR sold"), Reply::Int(count));
+                let replies = ["MULTI", "REQUEST.RUN t ID order-2 DO INCR t", "EXEC"].map(|line| ask(client, line));
+                assert_eq!(replies[2], Reply::Array(vec![Reply::Int(count)]));
+            }
+            ask(&mut resp, "REQUEST.ID feed#1");
+            let expected = if node == 1 { Reply::Int(count) } else { Reply::Word("DUPLICATE".into()) };
+            assert_eq!(ask(&mut resp, "INCR goals"), expected);
+            ask(&mut resp, "REQUEST.ID feed#1");
+            assert!(ask(&mut resp, "INCRBY goals 5").is_error("DUPLICATE"));
+
+            let connect = || Client::connect(cluster.client(node)).unwrap();
+            let mut native = user.map_or_else(connect, |user| log_in_natively(&cluster, node, user));
+            native.execute(&by_id).unwrap();
+            native.execute(&by_number).unwrap();
+            let stated = caller::attribute(&by_id, Some("ann"), FeatureVersion::LATEST).unwrap();
+            assert_refused(&mut native, &Command::check(&stated).unwrap(), "NOPERM");
+        }
+    }
+    assert_eq!(ask(&mut cluster.connect(1), "GET native"), Reply::bulk("6"));
 }

@@ -4,6 +4,7 @@ use core::ops::RangeInclusive;
 use core::time::Duration;
 
 use super::{KEY, Replica, SECOND_NS};
+use crate::base::feature::FeatureVersion;
 use crate::base::slots::slot_of;
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::caller;
@@ -131,7 +132,9 @@ fn assert_replay<const BUILD: u8>(dump: &[u8], records: &[Vec<u8>], part: &str) 
 fn a_replay_sees_the_same_times_callers_timers_lease_ends_versions_and_faults() {
     let (mut original, dump) = journalled();
     let mut replica = original.copy(&machines::<0>());
-    let signed = caller::attribute(&Call::new(KEY, "text", b"signed").encode().command(), "ann").unwrap();
+    let signed =
+        caller::attribute(&Call::new(KEY, "text", b"signed").encode().command(), Some("ann"), FeatureVersion::LATEST)
+            .unwrap();
     replica.apply(&Command { time: 1, ..Command::decode(&signed).unwrap() });
     let number = SECOND_NS.cast_signed();
     replica.apply(&Command { flags: GRANT_SESSION, number, value: b"ann", ..Command::new(Op::Lease, LEASE) });

@@ -124,6 +124,6 @@ fn a_position_needs_feature_version_6_and_all_its_bytes() {
 fn a_call_keeps_its_position_when_a_node_adds_the_user() {
     let call = Call::new(b"k", "book", b"").encode();
     let sent = encode_envelope(Carried::default(), Some(position(2, 1)), call.as_bytes());
-    let logged = caller::attribute(&Command::check(&sent).unwrap(), "ann").unwrap();
+    let logged = caller::attribute(&Command::check(&sent).unwrap(), Some("ann"), FeatureVersion::LATEST).unwrap();
     assert_eq!(Position::of(&Command::check(&logged).unwrap()), Some(position(2, 1)));
 }

@@ -23,6 +23,7 @@ use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::extension::{Extension, evaluation, eviction};
 use quorate_engine::machine::proposed::ACCEPTED;
+use quorate_engine::machine::scope::Scope;
 use quorate_engine::router::Task;
 
 use crate::cpu::commands::log_args;
@@ -227,6 +228,7 @@ fn write_carried(carried: &Carried<'_>, sink: &mut AnswerSink<'_>) {
     }
     if let Some(id) = carried.request {
         sink.bulk(b"request");
+        let (_, id) = Scope::split(id);
         sink.bulk(ApplicationId::decode(id).map_or(id, |id| id.id()));
     }
 }

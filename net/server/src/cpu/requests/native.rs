@@ -5,7 +5,6 @@ use std::time::Duration;
 use quorate_client::wire::fragments::Part;
 use quorate_client::wire::{self, About, Body, DecodeError, Frame, FrameReader, Request, Stage, StatusReply};
 use quorate_engine::engine::{Engine, Input, Upcoming};
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::feed;
 use quorate_engine::ids::{Epoch, GroupId, ReplicaId};
 use quorate_engine::machine::caller;
@@ -261,10 +260,10 @@ fn serve_client(
     (origin, user): (Origin, Option<&User>),
     (group, unwrapped): (GroupId, &Unwrapped<'_>),
 ) {
-    let request = unwrapped.request;
+    let (request, version) = (unwrapped.request, front.env.shared.feature_version());
     let failed = if let Some(known) = leaders::known_version(&request.command) {
         return front.deliver(origin, &Response::of_node(&cluster::leader_map(front.view(shard), known)));
-    } else if request.command.needs_upgrade(front.env.shared.feature_version()) {
+    } else if request.command.needs_upgrade(version) {
         let is_starting = front.env.own.is_none();
         let code = if is_starting { Code::Unavailable } else { Code::NotBuilt };
         Failed::refused(code, PlanError::below_version(request.command.min_version(), is_starting).to_string())
@@ -273,12 +272,9 @@ fn serve_client(
         failed
     } else if shard.table().is_unknown(group) {
         Failed::refused(Code::NotLeader, "NOTLEADER there is no such group; refresh the slot map")
-    } else if caller::user_of(unwrapped.inner()).is_some() {
+    } else if caller::is_stated(&request.command) {
         Failed::refused(Code::NotBuilt, "NOPERM a request cannot state its user; log in as that user")
-    } else if let Some(user) = user
-        && front.env.shared.feature_version() >= FeatureVersion::V5
-        && let Some(encoded) = caller::attribute(&request.command, user.name())
-    {
+    } else if let Some(encoded) = caller::attribute(&request.command, user.map(User::name), version) {
         let command = Command::decode(&encoded).expect("encoded just now");
         let request = Request { head: request.head, command, encoded: &encoded };
         return serve(shard, front, origin, (About { group, epoch: Epoch(0) }, &Unwrapped::of(&request)));

@@ -15,6 +15,7 @@ use super::deadlines::Deadlines;
 use super::loader::{self, Loader};
 use super::replayer::Replayer;
 use super::session::{LeaseRequest, Session};
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::EntryId;
 use crate::machine::answer::Answer;
 use crate::machine::caller::attribute;
@@ -196,7 +197,8 @@ impl Trader {
         let call = Call::new(self.key.as_bytes(), Book::NAME, &input).with_id(id.as_bytes(), Duration::from_secs(3600));
         let command = call.expect("the id is short").command(&mut buffer);
         command.encode_into(&mut bytes);
-        user.and_then(|user| attribute(&command, user)).unwrap_or(bytes)
+        let version = if self.has_upgrade { FeatureVersion::V6 } else { FeatureVersion::LATEST };
+        attribute(&command, user, version).unwrap_or(bytes)
     }
 }
 

@@ -26,6 +26,7 @@ fn show<'a>(command: &Command<'a>) -> Option<LogArgs<'a>> {
             }
             args.extend([text("KEEP"), text(terms.keep.min(i64::MAX.cast_unsigned()) / 1_000_000)]);
             args.extend(Terms::is_authenticated(command.value).then(|| text("AUTHENTICATED")));
+            args.extend(Terms::is_delegated(command.value).then(|| text("DELEGATED")));
             (args, terms.fields)
         }
         PendingVerb::Confirm => {

@@ -126,7 +126,8 @@ impl Resp {
         let order = self
             .before_submitting(shard, request.planned, (&request.first, all), is_home)
             .map_err(NotStarted::Stalled)?;
-        request.request_id = self.write_options.take_request().or_else(|| parts.request().map(<[u8]>::to_vec));
+        let id = self.write_options.take_request().or_else(|| parts.request().map(<[u8]>::to_vec));
+        request.request_id = id.map(|id| parts.scope_id(id));
         if let Order::Submit(floor) = order {
             request.floor = floor;
         }
