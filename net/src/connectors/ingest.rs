@@ -20,11 +20,13 @@ mod attempt;
 mod checkpoint;
 mod floors;
 mod history;
+mod input;
 mod kafka;
 pub(crate) mod lanes;
 mod marks;
 mod mqtt;
 mod nats;
+mod readers;
 mod rows;
 mod settings;
 mod writer;
@@ -41,6 +43,7 @@ use quorate_engine::machine::floor;
 use crate::client::polling::Client;
 use crate::connectors::feed::{Dialect, Format, Words, Write, WriteText};
 use checkpoint::Checkpoints;
+use input::{Input, InputMarks};
 use marks::Marks;
 pub(crate) use settings::Settings;
 use writer::Writer;
@@ -88,7 +91,8 @@ pub struct Plan {
     pub source: Option<String>,
     /// The acknowledgement level of writes.
     pub level: Level,
-    /// Whether messages that make no write are acknowledged before any other has made one.
+    /// Whether messages that make no write are acknowledged before any other has made one, and those for a state machine or a
+    /// stream that does not exist are discarded.
     pub skips: bool,
 }
 
@@ -138,6 +142,12 @@ pub(crate) fn run_with(
     let cluster = client.cluster().map_or_else(String::new, |cluster| cluster.name.clone());
     let mut marks = Marks::new(&mut client, is_over, tuning.retry_for, notify);
     let has_floors = matches!(source, Source::Kafka(_)) && marks.check_floors()?;
+    let input = match (source, plan.source.as_ref().zip(plan.sequence.as_ref())) {
+        (Source::Other(Origin::Lines), Some((name, field))) => {
+            Some(Input::load(InputMarks::of(name), field, &mut marks)?)
+        }
+        _ => None,
+    };
     let setup = Setup { plan, cluster, marks, events, is_over };
     let mut link = match source {
         Source::Kafka(address) => kafka::open(setup, address, tuning.retry_for)?,
@@ -145,7 +155,8 @@ pub(crate) fn run_with(
         Source::Other(Origin::Nats(server, stream)) => nats::open(setup, server, stream)?,
         Source::Other(Origin::Mqtt(host, port, filter)) => mqtt::open(setup, host, *port, filter)?,
     };
-    let result = Writer::new(client, &mut link, (plan, has_floors), notify).run(received, is_over, tuning.retry_for);
+    let result =
+        Writer::new(client, (&mut link, input), (plan, has_floors), notify).run(received, is_over, tuning.retry_for);
     link.close();
     result
 }
@@ -169,7 +180,10 @@ pub(crate) fn forget(
         (Source::Other(Origin::Nats(..)), _) if plan.sequence.is_none() => {
             Err("--forget applies to a NATS stream only if it is read with --sequence".to_owned())
         }
-        (Source::Other(_), Some(name)) => marks.send_to_each_group(|slot| floor::forget(slot, name.as_bytes())),
+        (Source::Other(_), Some(name)) => {
+            marks.send_to_each_group(|slot| floor::forget(slot, name.as_bytes()))?;
+            InputMarks::of(name).forget(&mut marks)
+        }
         (Source::Other(_), None) => Err("--forget needs the --source of the feed".to_owned()),
     }
 }

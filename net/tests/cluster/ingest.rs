@@ -8,6 +8,7 @@ mod nats;
 pub(crate) mod processes;
 mod restarts;
 mod scoreboard;
+mod sources;
 
 use std::time::Duration;
 

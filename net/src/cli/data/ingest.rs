@@ -54,8 +54,8 @@ pub struct Arguments {
     /// When to acknowledge a message to the broker
     #[arg(long, value_enum, value_name = "LEVEL", default_value = "commit")]
     ack: Ack,
-    /// Discard messages that do not fit the templates from the start. By default, ingest stops without acknowledging them if
-    /// none of the first ten fits
+    /// Discard messages that do not fit the templates from the start, and those for a state machine or stream that does not
+    /// exist. By default, ingest stops without acknowledging them if none of the first ten fits, and waits for what is missing
     #[arg(long)]
     skip: bool,
     /// Read nothing, and free the records that deduplicate this feed. Stop the feed first. Give its --source, or for Kafka

@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep};
 
 use super::checkpoint::Checkpoints;
 use super::marks::{Mark, Marks, short_name};
+use super::readers::{self, Past};
 use super::rows::{Delivery, Mapper};
 use super::{Event, Link, Setup, spawn_reader};
 use crate::connectors::blocking::block_on;
@@ -39,13 +40,16 @@ pub(super) fn open(mut setup: Setup<'_>, address: &Address, retry_for: Duration)
     if setup.plan.sequence.is_some() {
         return Err("--sequence does not apply to Kafka, whose records are numbered by partition and offset".to_owned());
     }
-    let feed = feed_name(&setup.reader_name(address.topic()), address);
+    let name = setup.reader_name(address.topic());
+    let feed = feed_name(&name, address);
     let (mapper, runtime) = (Mapper::new(setup.plan)?, kafka::runtime()?);
     let (topic, layout) = block_on(&runtime, setup.wait_for(address.open(retry_for)))?;
     layout.id.map_or(Ok(()), |id| check_topic_id(&mut setup.marks, &feed, id))?;
     let mut checkpoints = Checkpoints::new(feed.clone());
     let load = |number| Ok(Cursor::new(number, checkpoints.load(number, &mut setup.marks)?));
     let cursors = (0..).take(layout.leaders.len()).map(load).collect::<Result<Vec<_>, String>>()?;
+    let past = Past::of(!checkpoints.stored().is_empty());
+    readers::register(&mut setup, &format!("kafka\n{}", address.topic()), &name, past)?;
     let unacknowledged = Arc::new(AtomicUsize::new(0));
     let reader = Reader {
         address: address.clone(),

@@ -51,6 +51,8 @@ pub(crate) struct Job<T> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WhenDenied {
     Wait,
+    /// Also waits for a state machine, stream or consumer group that does not exist yet.
+    WaitForSetup,
     Refuse,
 }
 
@@ -69,6 +71,14 @@ impl Verdict {
     fn unknown(cause: &str) -> Self {
         Self::Unknown(format!("outcome unknown: {cause}; not retried, as it could be applied twice"))
     }
+
+    /// Corrects the verdict on a retry. Below feature version 7, a refusal that an operator can cure uses up the write's number.
+    fn after(self, stall: Option<&Stall>) -> Self {
+        match stall {
+            Some(stall) if stall.may_use_number && matches!(self, Self::Duplicate) => Self::Refused(stall.why.clone()),
+            _ => self,
+        }
+    }
 }
 
 /// A job that is being retried.
@@ -77,6 +87,13 @@ pub(crate) struct Stall {
     pub(crate) why: String,
     /// The cluster works, but the key is leased.
     pub(crate) is_lease: bool,
+    may_use_number: bool,
+}
+
+impl Stall {
+    fn new(since: Instant, why: String) -> Self {
+        Self { since, why, is_lease: false, may_use_number: false }
+    }
 }
 
 impl<T> Lanes<T> {
@@ -123,9 +140,10 @@ impl<T> Lanes<T> {
             let Some(slot) = self.in_flight.remove(&completion.ticket.0) else { return };
             self.is_full = false;
             let result = match self.batches.judge(slot, completion.outcome) {
-                Some(result) => result.map_err(|why| Stall { since: now, why, is_lease: false }),
+                Some(result) => result.map_err(|why| Stall::new(now, why)),
                 None => {
-                    self.jobs[&slot][0].judge(completion.outcome, self.when_denied, now).map(|verdict| vec![verdict])
+                    let result = self.jobs[&slot][0].judge(completion.outcome, self.when_denied, now);
+                    result.map(|verdict| vec![verdict.after(self.stalls.get(&slot))])
                 }
             };
             results.push((slot, result));
@@ -196,15 +214,17 @@ impl<T> Job<T> {
     }
 
     fn judge(&self, outcome: Outcome<'_>, when_denied: WhenDenied, since: Instant) -> Result<Verdict, Stall> {
-        let retry = |why| Err(Stall { since, why, is_lease: false });
-        let waits = when_denied == WhenDenied::Wait;
+        let retry = |why| Err(Stall::new(since, why));
+        let (waits, waits_for_setup) = (when_denied != WhenDenied::Refuse, when_denied == WhenDenied::WaitForSetup);
         match outcome {
             Outcome::Done { answer: Answer::Error(text), .. } => {
                 let (why, is_lease) =
                     (String::from_utf8_lossy(&reword(text)).into_owned(), !text.starts_with(b"OVERLOAD"));
                 // FENCED is the answer to a probe, and a stale token stays stale.
                 if source::is_passing(text) && !marks::is_fenced(text) && (waits || !is_lease) {
-                    return Err(Stall { since, why, is_lease });
+                    return Err(Stall { is_lease, ..Stall::new(since, why) });
+                } else if waits_for_setup && source::is_curable(text) {
+                    return Err(Stall { may_use_number: true, ..Stall::new(since, why) });
                 }
                 Ok(Verdict::Refused(why))
             }
@@ -218,6 +238,7 @@ impl<T> Job<T> {
                 _ if waits && ["NOPERM", Unwritable::ERROR].iter().any(|start| refused.text.starts_with(start)) => {
                     retry(refused.text.to_owned())
                 }
+                _ if waits_for_setup && refused.text.starts_with("NOMACHINE") => retry(refused.text.to_owned()),
                 _ if ["NOPERM", "SINKREFUSED"].iter().any(|code| refused.text.starts_with(code)) => {
                     Ok(Verdict::Refused(refused.text.to_owned()))
                 }

@@ -6,6 +6,8 @@
 //! - To raise a mark, send its id with a write that changes nothing.
 //! - To test one, send its id with a fencing token that no lease has. The answer is `DUPLICATE` at or below the mark and
 //!   `FENCED` above it, and neither is recorded.
+//!
+//! Like any source, a mark belongs to the user that raises it, unless it is [shared](Mark::shared).
 
 use std::time::Duration;
 
@@ -16,6 +18,8 @@ use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::extension::Encoded;
+use quorate_engine::machine::floor;
+use quorate_engine::machine::scope::SHARED_PREFIX;
 use quorate_engine::machine::source::DUPLICATE;
 use quorate_engine::slots::{SLOT_COUNT, slot_of};
 use sha2::{Digest as _, Sha256};
@@ -28,12 +32,19 @@ use crate::client::{Outcome, SubmitError};
 pub(super) struct Mark {
     /// Also the key that selects the slot, so the marks of one owner are written in order.
     owner: String,
-    name: &'static str,
+    source: String,
 }
 
 impl Mark {
     pub(super) fn new(owner: &str, name: &'static str) -> Self {
-        Self { owner: short_name(owner), name }
+        let owner = short_name(owner);
+        Self { source: format!("{owner}.{name}"), owner }
+    }
+
+    /// Returns a mark that all users share.
+    pub(super) fn shared(owner: &str, name: &'static str) -> Self {
+        let Self { owner, source } = Self::new(owner, name);
+        Self { owner, source: format!("{SHARED_PREFIX}{source}") }
     }
 
     pub(super) fn slot(&self) -> Slot {
@@ -42,11 +53,19 @@ impl Mark {
 
     /// Returns the command that raises the mark.
     pub(super) fn raise(&self, number: u64) -> Vec<u8> {
-        encode(&Command::new(Op::SessionTime, self.owner.as_bytes()), Some(&self.id(number)))
+        self.raise_with(number, b"")
+    }
+
+    /// As [`Mark::raise`]. From feature version 7, it fails if the mark was raised to this number with another digest.
+    pub(super) fn raise_with(&self, number: u64, digest: &[u8]) -> Vec<u8> {
+        encode(
+            &Command { value: digest, ..Command::new(Op::SessionTime, self.owner.as_bytes()) },
+            Some(&self.id(number)),
+        )
     }
 
     fn id(&self, number: u64) -> String {
-        format!("{}.{}#{number}", self.owner, self.name)
+        format!("{}#{number}", self.source)
     }
 }
 
@@ -75,6 +94,10 @@ impl<'a> Marks<'a> {
 
     pub(super) fn has_reached(&mut self, mark: &Mark, number: u64) -> Result<bool, String> {
         self.is_duplicate(&probe(mark.owner.as_bytes(), &mark.id(number)))
+    }
+
+    pub(super) fn forget(&mut self, mark: &Mark) -> Result<(), String> {
+        self.ask(&floor::forget(mark.slot(), mark.source.as_bytes()).command(), |_| ())
     }
 
     /// Returns whether any slot has applied a write of `source`. Cost: up to one command for each slot.
@@ -123,7 +146,7 @@ impl<'a> Marks<'a> {
         Ok(Some(number))
     }
 
-    /// Returns why no command of [`floor`](quorate_engine::machine::floor) may be sent, if so. A node of an older release would
+    /// Returns why no command of [`floor`] may be sent, if so. A node of an older release would
     /// close the connection.
     fn obstacle_to_floors(&mut self) -> Result<Option<&'static str>, String> {
         // A node that is starting knows no feature version, and answers no command.

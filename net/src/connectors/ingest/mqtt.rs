@@ -28,6 +28,7 @@ use rumqttc::{
 
 use super::checkpoint::{Checkpoint, Checkpoints};
 use super::marks::{Mark, Marks};
+use super::readers::{self, Past};
 use super::rows::{Delivery, Mapper};
 use super::{Event, Link, Position, Retained, Setup, spawn_reader};
 use crate::connectors::feed::error::shown;
@@ -51,8 +52,10 @@ pub(super) fn open(mut setup: Setup<'_>, host: &str, port: u16, filter: &str) ->
     let stored = Checkpoint::new(&feed, None).load_sequence(&mut setup.marks)?.unwrap_or(0);
     let last_id = u16::try_from(stored % (1 << u16::BITS)).expect("it is a remainder");
     let (last_session, last_run) = (setup.marks.read(&session_mark)?, setup.marks.read(&run_mark)?);
+    readers::register(&mut setup, &format!("mqtt\n{host}:{port}\n{filter}"), &name, Past::of(last_session.is_some()))?;
     let (run, mut drops) = (last_run.map_or(1, |last| (last + 1) | 1), Drops::after(last_id));
     drops.is_caught_up = last_run.is_some_and(|last| last % 2 == 0);
+    drops.may_restart = drops.is_caught_up;
     let state = Mutex::new(State { count: stored >> u16::BITS, drops, ..State::default() });
     let mut options = options_for(&name);
     options.set_clean_session(false).set_manual_acks(true).set_max_packet_size(PACKET_BYTES_MAX, PACKET_BYTES_MAX);
@@ -154,6 +157,8 @@ impl Session {
     fn report_losses(&self) {
         let take_loss = || self.state.lock().drops.take_loss();
         std::iter::from_fn(take_loss).for_each(|why| self.send(Event::Gap { why, position: None }));
+        let warning = self.state.lock().drops.take_warning();
+        warning.into_iter().for_each(|text| self.send(Event::Warning(text.to_owned())));
     }
 
     /// Reads the broker's version and drop counter. Many brokers forbid these topics or a second connection, so an attempt
@@ -305,6 +310,10 @@ impl Reader {
             }
         }
         let mut state = self.session.state.lock();
+        // Attempts to reconnect end here too.
+        if state.is_connected {
+            state.drops.may_restart = state.unacknowledged.is_empty();
+        }
         state.unacknowledged.clear();
         state.drops.record_disconnect();
         state.is_connected = false;

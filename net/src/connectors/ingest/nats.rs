@@ -2,6 +2,9 @@
 //!
 //! When a delivery is missing or repeated, everything unacknowledged is requested again; messages that the writer already has
 //! are not passed on twice. Each message is compared with the [`Checkpoint`] to detect gaps and reused sequence numbers.
+//!
+//! A stream stores a scheduled message twice: as its schedule, which is no event, and again when it is due. The server then deletes
+//! the schedule.
 
 mod connection;
 mod consumer;
@@ -12,14 +15,17 @@ use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
 use async_nats::datetime::DateTime;
+use async_nats::header::NATS_SCHEDULE;
 use async_nats::jetstream::consumer::pull;
 use async_nats::jetstream::context::GetStreamErrorKind;
-use async_nats::jetstream::stream::Stream;
+use async_nats::jetstream::stream::{RetentionPolicy, Stream};
 use async_nats::jetstream::{self, Context, ErrorCode, Message};
 use futures_util::StreamExt as _;
+use serde_json::{Value, json};
 use tokio::sync::mpsc::{Receiver, UnboundedReceiver, unbounded_channel};
 
 use super::checkpoint::{Checkpoint, Checkpoints};
+use super::readers::{self, Past};
 use super::rows::{Delivery, Mapper};
 use super::{Event, Link, Position, Setup, spawn_reader};
 use crate::connectors::blocking::block_on;
@@ -44,6 +50,13 @@ pub(super) fn open(mut setup: Setup<'_>, server: &str, stream: &str) -> Result<L
     let source = if is_numbered { identity.choose_source(&mut setup.marks)? } else { setup.source() };
     let (checkpoint, checkpoints) = (Checkpoint::new(&identity.feed(), None), Checkpoints::new(identity.feed()));
     let stored = checkpoint.load(&mut setup.marks)?;
+    let past = if stored.is_some() || setup.plan.source.is_some() {
+        Past::of(stored.is_some())
+    } else {
+        let others = block_on(&runtime, consumer::default_readers(&stream));
+        identity.find_among(&others, &mut setup.marks)?.map_or(Past::New, Past::Renamed)
+    };
+    readers::register(&mut setup, &format!("nats\n{}", info.config.name), &name, past)?;
     let sequence = consumer.floor().unwrap_or(info.state.first_sequence.saturating_sub(1));
     let at_server = Position { sequence, time_ns: nanos(info.state.last_timestamp), partition: None };
     let (seen, accounted) = match stored {
@@ -72,6 +85,7 @@ pub(super) fn open(mut setup: Setup<'_>, server: &str, stream: &str) -> Result<L
         passed: if is_numbered { seen.sequence } else { 0 },
         seen,
         accounted,
+        has_schedules: false,
     };
     let messages = block_on(&runtime, reader.subscribe())?;
     let ended = spawn_reader(setup.events, move || {
@@ -102,6 +116,8 @@ struct Reader {
     seen: Position,
     /// Every sequence through this one was received or reported missing.
     accounted: u64,
+    /// Whether the stream allows scheduled messages.
+    has_schedules: bool,
 }
 
 impl Reader {
@@ -130,6 +146,7 @@ impl Reader {
 
     async fn subscribe(&mut self) -> Result<pull::Stream, BrokerError> {
         self.check_stream().await?;
+        self.has_schedules = allows_schedules(&self.context, &self.stream.cached_info().config.name).await?;
         self.account_for(self.stream.cached_info().state.first_sequence);
         let consumer = Consumer::find(&self.stream, &self.identity.reader).await?;
         // After a restore the server's floor is the lower one, and rereading from there exposes reused numbers.
@@ -178,7 +195,14 @@ impl Reader {
         if sequence <= self.seen.sequence && time_ns > self.seen.time_ns {
             return Err(self.rewound(&format!("has a new message with sequence {sequence}")));
         }
+        let is_schedule = message.headers.as_ref().is_some_and(|headers| headers.get(NATS_SCHEDULE).is_some());
+        // Under the other policies an acknowledgement would delete the schedule before it is due.
+        let needs_ack = !is_schedule || self.stream.cached_info().config.retention == RetentionPolicy::Limits;
         if sequence > self.passed {
+            // The stream's first sequence tells a schedule that was deleted from a message that was discarded.
+            if self.has_schedules && sequence > self.accounted + 1 {
+                self.check_stream().await?;
+            }
             self.account_for(sequence);
             (self.passed, self.accounted) = (sequence, self.accounted.max(sequence));
             self.seen = Position {
@@ -188,12 +212,18 @@ impl Reader {
             };
             let delivery =
                 Delivery { label: format!("message {sequence}"), number: Some(sequence), position, retained: None };
-            let event = self.mapper.map_record(Some(message.subject.as_bytes()), &message.payload, delivery);
+            let event = if is_schedule {
+                Event::Vacant(position)
+            } else {
+                self.mapper.map_record(Some(message.subject.as_bytes()), &message.payload, delivery)
+            };
             self.send(event);
-        } else if !self.unacknowledged.contains_key(&sequence) {
+        } else if needs_ack && !self.unacknowledged.contains_key(&sequence) {
             return message.ack().await.map_err(BrokerError::transient);
         }
-        self.unacknowledged.insert(sequence, message);
+        if needs_ack {
+            self.unacknowledged.insert(sequence, message);
+        }
         Ok(())
     }
 
@@ -202,12 +232,24 @@ impl Reader {
         let (first, last) = (self.accounted + 1, next.saturating_sub(1));
         if first <= last {
             self.accounted = last;
+            let position = Position { sequence: last, ..self.seen };
+            if self.has_schedules && !self.may_have_discarded(first) {
+                return self.send(Event::Vacant(position));
+            }
             let why = format!(
                 "lost {} messages ({first} to {last}): the NATS stream discarded them unread; raise its retention limits",
                 next - first
             );
-            self.send(Event::Gap { why, position: Some(Position { sequence: last, ..self.seen }) });
+            self.send(Event::Gap { why, position: Some(position) });
         }
+    }
+
+    /// Whether a limit of the stream can explain that a message is missing. All but one discard the oldest first.
+    fn may_have_discarded(&self, sequence: u64) -> bool {
+        let info = self.stream.cached_info();
+        let (config, state) = (&info.config, &info.state);
+        let has_limit = config.max_messages > 0 || config.max_bytes > 0 || !config.max_age.is_zero();
+        config.max_messages_per_subject > 0 || (has_limit && sequence < state.first_sequence)
     }
 
     async fn check_stream(&mut self) -> Result<(), BrokerError> {
@@ -279,6 +321,12 @@ async fn look_up(context: &Context, name: &str) -> Result<Stream, BrokerError> {
         }
         _ => BrokerError::transient(error),
     })
+}
+
+async fn allows_schedules(context: &Context, stream: &str) -> Result<bool, BrokerError> {
+    let info: Value =
+        context.request(format!("STREAM.INFO.{stream}"), &json!({})).await.map_err(BrokerError::transient)?;
+    Ok(info["config"]["allow_msg_schedules"] == true)
 }
 
 /// An empty stream reports a time before 1970, which becomes 0.

@@ -2,6 +2,7 @@
 
 use quorate_client::wire::Level;
 
+use super::lanes::WhenDenied;
 use super::{Origin, Plan, Source};
 use crate::connectors::feed::{CommandTemplate, WRITES_MAX, WriteText, is_key_field};
 
@@ -80,6 +81,17 @@ impl Settings {
         self.commands.iter().chain(&self.tombstones).find(|command| !self.is_numbered() && !command.is_idempotent())
     }
 
+    /// Whether a feed that is applied again from its start would leave other data.
+    pub(super) fn is_changed_by_repeats(&self) -> bool {
+        self.commands.iter().chain(&self.tombstones).any(|command| !command.is_idempotent() || command.has_own_id())
+    }
+
+    /// Rows without numbers cannot be read again, so they do not wait for what an operator has yet to set up.
+    pub(super) fn when_denied(&self) -> WhenDenied {
+        let is_kept = self.kind != FeedKind::Lines || self.is_numbered();
+        if is_kept && !self.skips { WhenDenied::WaitForSetup } else { WhenDenied::Wait }
+    }
+
     /// Says what the feed cannot promise.
     pub(super) fn warning(&self) -> Option<String> {
         let (risk, example) = match self.kind {
@@ -103,9 +115,22 @@ impl Settings {
             identity.push('\n');
             identity.extend(command.texts().map(|word| format!("{}:{word}", word.len())));
         }
-        self.source.clone().unwrap_or_else(|| format!("quorate-{:08x}", crc32c::crc32c(identity.as_bytes())))
+        self.source.clone().unwrap_or_else(|| default_name(crc32c::crc32c(identity.as_bytes())))
     }
 }
+
+/// Returns the default name of a reader. Brokers and clusters store it, so it must never change.
+pub(super) fn default_name(number: u32) -> String {
+    format!("{DEFAULT_PREFIX}{number:08x}")
+}
+
+/// Returns the number of a name that has the form of a default one.
+pub(super) fn default_number(name: &str) -> Option<u32> {
+    let number = u32::from_str_radix(name.strip_prefix(DEFAULT_PREFIX)?, 16).ok();
+    number.filter(|number| default_name(*number) == name)
+}
+
+const DEFAULT_PREFIX: &str = "quorate-";
 
 #[cfg(test)]
 mod tests {

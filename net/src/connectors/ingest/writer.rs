@@ -7,13 +7,15 @@ use std::time::Duration;
 use quorate_client::clock;
 use quorate_client::wire::Level;
 use quorate_engine::ids::Slot;
+use quorate_engine::machine::source::REUSED;
 use quorate_engine::time::Instant;
 
 use super::attempt::{Arrival, Attempt};
 use super::checkpoint::Checkpoints;
 use super::floors::{Floors, Memory};
 use super::history::History;
-use super::lanes::{Job, Lanes, Verdict, WhenDenied};
+use super::input::{self, Input};
+use super::lanes::{Job, Lanes, Verdict};
 use super::settings::FeedKind;
 use super::{AHEAD_MAX, Event, Link, Message, Notice, Position, STALL_REPORTED_AFTER, Settings, Tally};
 use crate::client::polling::Client;
@@ -22,6 +24,8 @@ use crate::connectors::feed::{Planned, WRITES_MAX, Words};
 pub(super) struct Writer<'a> {
     lanes: Lanes<Owner>,
     link: &'a mut Link,
+    /// Holds the numbered rows of standard input until they may be written.
+    input: Option<Input>,
     plan: &'a Settings,
     pending: HashMap<u64, Pending>,
     next_id: u64,
@@ -49,11 +53,14 @@ enum Owner {
     Mark,
     CheckpointSequence(Option<i32>),
     Floor,
+    /// A mark of [`Input`].
+    Input,
 }
 
 /// A message with writes in flight.
 struct Pending {
     label: String,
+    number: Option<u64>,
     position: Option<Position>,
     commands: Vec<Words>,
     writes_left: usize,
@@ -64,15 +71,16 @@ struct Pending {
 impl<'a> Writer<'a> {
     pub(super) fn new(
         client: Client,
-        link: &'a mut Link,
+        (link, input): (&'a mut Link, Option<Input>),
         (plan, has_floors): (&'a Settings, bool),
         notify: &'a mut dyn FnMut(Notice<'_>),
     ) -> Self {
         let stored = link.checkpoints.as_ref().map(Checkpoints::stored).unwrap_or_default();
         Self {
             floors: Floors::new(client.cluster().filter(|_| has_floors).map(|cluster| cluster.partitions), stored),
-            lanes: Lanes::new(client, WhenDenied::Wait),
+            lanes: Lanes::new(client, plan.when_denied()),
             link,
+            input,
             plan,
             pending: HashMap::new(),
             next_id: 0,
@@ -112,7 +120,11 @@ impl<'a> Writer<'a> {
             let (mut is_idle, mut is_drained) = (ended.is_empty(), false);
             ended.into_iter().try_for_each(|(owner, verdict)| self.on_ended(owner, verdict))?;
             for _ in self.pending.len()..self.pending_max() {
-                if end.is_some() || self.held.as_ref().is_some_and(|held| held.len() >= usize::from(AHEAD_MAX)) {
+                if let Some(row) = self.input.as_mut().and_then(Input::pop) {
+                    self.begin(row);
+                    is_idle = false;
+                    continue;
+                } else if end.is_some() || !self.has_room() {
                     break;
                 }
                 match events.try_recv() {
@@ -126,6 +138,7 @@ impl<'a> Writer<'a> {
                 is_idle = false;
             }
             self.update_checkpoint();
+            self.update_input();
             self.check_templates()?;
             if is_over() {
                 let waited = now.since(*stopped_at.get_or_insert(now));
@@ -137,9 +150,13 @@ impl<'a> Writer<'a> {
                     ));
                 }
             }
-            if let Some(end) = end.take_if(|_| self.lanes.is_empty()) {
+            if end.is_some()
+                && self.lanes.is_empty()
+                && let Some(checked) = self.input.as_ref().map_or(Some(Ok(())), Input::result)
+                && let Some(end) = end.take()
+            {
                 self.seal();
-                return end;
+                return end.and(checked);
             }
             if now.since(checked_at) >= CHECK_INTERVAL {
                 checked_at = now;
@@ -173,7 +190,10 @@ impl<'a> Writer<'a> {
         match event {
             Event::Message(message) => {
                 self.end_outage();
-                self.begin(message);
+                match &mut self.input {
+                    Some(input) => return input.push(message).err().map(Err),
+                    None => self.begin(message),
+                }
             }
             Event::Unmapped { why, position } => self.on_unmapped(&why, position),
             Event::Malformed { why, position } => {
@@ -203,7 +223,13 @@ impl<'a> Writer<'a> {
         None
     }
 
-    /// A refusal uses up a message's number, so few are risked until a command has succeeded.
+    /// Whether another event may be taken.
+    fn has_room(&self) -> bool {
+        self.held.as_ref().is_none_or(|held| held.len() < usize::from(AHEAD_MAX))
+            && self.input.as_ref().is_none_or(Input::has_room)
+    }
+
+    /// Most refusals use up a message's number, so few are risked until a command has succeeded.
     fn pending_max(&self) -> usize {
         match &self.held {
             Some(held) if !self.plan.commands.is_empty() => HELD_MAX.saturating_sub(held.len()),
@@ -229,7 +255,7 @@ impl<'a> Writer<'a> {
         let (id, arrival) = (self.next_id, retained.map_or(not_retained, Arrival::Retained));
         self.next_id += 1;
         self.link.record_received(position);
-        self.pending.insert(id, Pending { label, position, commands, writes_left: planned.len(), disorder });
+        self.pending.insert(id, Pending { label, number, position, commands, writes_left: planned.len(), disorder });
         for (index, write) in planned.iter().enumerate() {
             let attempt = match number.map(|number| u128::from(number) * WRITES_MAX as u128 + index as u128) {
                 Some(number) => Some(Attempt::numbered(write, arrival, &self.link.source_of(partition), number)),
@@ -265,10 +291,14 @@ impl<'a> Writer<'a> {
             }
             // The next one makes up for a failure.
             (Owner::Floor, _) => {}
+            (Owner::Input, Verdict::Refused(why)) if why == REUSED => {
+                return Err(input::differs("the same numbers have other rows or templates"));
+            }
             (_, Verdict::Refused(why) | Verdict::Unsupported(why)) => {
                 return Err(format!("cannot store the feed's position in the cluster: {why}"));
             }
             (Owner::Mark, _) => {}
+            (Owner::Input, _) => self.input.iter_mut().for_each(Input::record_raised),
             (Owner::CheckpointSequence(partition), _) => self.on_checkpoint(partition),
         }
         Ok(())
@@ -304,8 +334,21 @@ impl<'a> Writer<'a> {
         }
         let label =
             || command.map_or(pending.label.clone(), |index| format!("{}: {}", pending.label, pending.commands[index]));
+        // The writes of `--key` share one number. A feed with `--sequence` leaves room for it.
+        let number = pending.number.filter(|_| self.input.is_some());
+        let number = number.map(|number| number * WRITES_MAX as u64 + command.map_or(0, |index| index as u64 + 1));
+        let input = self.input.as_mut().zip(number);
+        let was_refused = input.as_ref().is_some_and(|(input, number)| input.was_refused(*number));
+        if let (Some((input, number)), Verdict::Refused(_)) = (input, &verdict) {
+            input.record_refused(number);
+        }
         match (verdict, pending.disorder) {
             (Verdict::Written, _) => {}
+            (Verdict::Duplicate, None) if was_refused => self.reject(&format!(
+                "{}: skipped, because it was refused in an earlier run, which has used up its number; check the data, and \
+                 send the refused rows under a new --source",
+                label()
+            )),
             (Verdict::Duplicate, None) => self.tally.duplicates += 1,
             (Verdict::Duplicate, Some((number, highest))) => self.reject(&format!(
                 "{}: not written, because the sequence went backwards or was reused ({number} after {highest}); \
@@ -371,6 +414,13 @@ impl<'a> Writer<'a> {
             }
         }
         unchanged.into_iter().for_each(|partition| self.on_checkpoint(partition));
+    }
+
+    fn update_input(&mut self) {
+        for (slot, command) in self.input.as_mut().map(Input::take_commands).unwrap_or_default() {
+            let job = Job { owner: Owner::Input, level: Level::Commit, command, unless: None, is_repeatable: true };
+            self.lanes.push(slot, job);
+        }
     }
 
     fn check_templates(&self) -> Result<(), String> {

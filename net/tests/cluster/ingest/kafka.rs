@@ -277,6 +277,13 @@ fn increments_from_all_partitions_are_exact_although_the_ingester_is_killed() {
 }
 
 #[test]
+fn other_templates_or_another_user_do_not_read_the_topic_again() {
+    let Some(kafka) = Kafka::mock(1) else { return };
+    let publish = |number| _ = kafka.kcat("-P", &super::set("a", number));
+    super::restarts::assert_not_read_again(&Cluster::start(&Shape::one()), &kafka.url(), publish);
+}
+
+#[test]
 fn ingest_logs_in_with_sasl_over_tls() {
     let Some(kafka) = Kafka::mock(1) else { return };
     let cluster = Cluster::start(&Shape::one());

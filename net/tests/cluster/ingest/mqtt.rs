@@ -4,7 +4,7 @@ use nix::sys::signal::Signal;
 use rumqttc::{Client, Event, MqttOptions, Packet, QoS};
 
 use super::processes::{Ingest, Server};
-use super::restarts::{COUNT, count_through_restarts, counting};
+use super::restarts::{COUNT, assert_not_read_again, count_through_restarts, counting};
 use super::{commands, get, set};
 use crate::daemons::{Cluster, Shape, quorate};
 
@@ -242,6 +242,35 @@ fn a_broker_that_restarts_from_an_older_save_is_an_error() {
     let mut ingest = mqtt.ingest("t/#");
     ingest.wait_for_output("restarted from an older save");
     ingest.stop().exits(1, &["errors: 1"]);
+}
+
+/// The built-in store does that if it returns to a save from before the session's first packet.
+#[test]
+fn packet_ids_that_start_again_after_a_clean_end_are_only_a_warning() {
+    let Some(mut mqtt) = Fixture::persistent("") else { return };
+    let mut options = MqttOptions::new("s", "127.0.0.1", mqtt.server.port);
+    options.set_clean_session(false);
+    let (client, mut connection) = Client::new(options, 1);
+    client.subscribe("t/#", QoS::AtLeastOnce).expect("there is room");
+    connection.iter().find(|event| matches!(event, Ok(Event::Incoming(Packet::SubAck(_)))));
+    drop((client, connection));
+    mqtt.server.restart();
+    mqtt.publish_keys(1..=100);
+    counting(&mqtt.cluster, &mqtt.url()).has_counted(&mqtt.cluster, 100, &["errors: 0"]);
+    mqtt.server.kill();
+    mqtt.server.restart();
+    mqtt.publish_keys(101..=110);
+    let mut ingest = counting(&mqtt.cluster, &mqtt.url());
+    ingest.wait_for_output("packet ids");
+    ingest.has_counted(&mqtt.cluster, 110, &["start again at 1", "errors: 0"]);
+}
+
+#[test]
+fn other_templates_or_another_user_do_not_begin_another_session() {
+    let Some(mqtt) = Fixture::start("") else { return };
+    // The first run may subscribe after the first message.
+    let publish = |number| mqtt.send("t/1", vec![set("a", number)], number == 1);
+    assert_not_read_again(&mqtt.cluster, &format!("mqtt://127.0.0.1:{}/t/#", mqtt.server.port), publish);
 }
 
 #[test]

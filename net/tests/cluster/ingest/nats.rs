@@ -8,7 +8,7 @@ use async_nats::jetstream::{self, Context};
 use futures_util::StreamExt as _;
 
 use super::processes::{Ingest, Server};
-use super::restarts::{COUNT, assert_counted, count_through_restarts, counting};
+use super::restarts::{COUNT, assert_counted, assert_not_read_again, count_through_restarts, counting};
 use super::{commands, get, set};
 use crate::daemons::{Cluster, Shape, until};
 use crate::resp::Reply;
@@ -372,7 +372,7 @@ fn tls_is_verified_and_never_dropped() {
 }
 
 #[test]
-fn commands_see_the_subject_and_a_missing_machine_stops_the_feed_early() {
+fn commands_see_the_subject_and_wrong_ones_stop_the_feed_early() {
     let Some(nats) = Nats::start(Config { subjects: vec!["goals.*".into()], ..Config::default() }) else { return };
     let cluster = Cluster::start(&Shape::one());
     nats.with(async |context| {
@@ -381,7 +381,42 @@ fn commands_see_the_subject_and_a_missing_machine_stops_the_feed_early() {
         }
         Ok(())
     });
-    let start = |template| commands::start(&cluster.native(1), &format!("ingest {}", nats.url("nats://")), &[template]);
-    start("SM.APPLY {@key} goal").exits(1, &["no machine goals.7", "the first 10 messages", "new --source"]);
-    start("INCRBY match:{@key.1} {n}").stop_at(&cluster, "match:7", 1_275).exits(0, &["processed: 50,"]);
+    let start = |flags, template| {
+        commands::start(&cluster.native(1), &format!("ingest {} {flags}", nats.url("nats://")), &[template])
+    };
+    start("--source a", "LSET {@key} 0 goal").exits(1, &["LSET goals.7", "the first 10 messages", "new --source"]);
+    start("--source b --retry-for 1", "SM.APPLY {@key} goal").exits(1, &["no machine goals.7", "gave up"]);
+    start("--source b", "INCRBY match:{@key.1} {n}").stop_at(&cluster, "match:7", 1_275).exits(0, &["processed: 50,"]);
+}
+
+#[test]
+fn other_templates_or_another_user_do_not_read_the_stream_again() {
+    let Some(nats) = Nats::start(Config::default()) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    assert_not_read_again(&cluster, &nats.url("nats://"), |number| nats.publish(number..=number));
+}
+
+#[test]
+fn a_schedule_is_no_event() {
+    for (retention, kept) in [(RetentionPolicy::Limits, 3), (RetentionPolicy::WorkQueue, 1)] {
+        let Some(nats) = Nats::start(Config { retention, ..Config::default() }) else { return };
+        let cluster = Cluster::start(&Shape::one());
+        nats.with(async |context| {
+            let mut headers = async_nats::HeaderMap::new();
+            headers.insert("Nats-Schedule", "@at 2100-01-01T00:00:00Z");
+            Ok(context.publish_with_headers("S", headers, set("a", 1).into()).await?.await?)
+        });
+        // The first of these stands for the copy that the server publishes when it is due.
+        nats.publish(1..=2);
+        nats.counting(&cluster, "s").has_counted(&cluster, 2, &["processed: 2,"]);
+        let count = || nats.with(async |context| Ok(context.get_stream("S").await?.cached_info().state.messages));
+        until("only the schedule stays in a queue", || (count() == kept).then_some(()));
+    }
+}
+
+#[test]
+fn a_server_may_limit_the_unacknowledged_messages() {
+    let Some(mut nats) = Nats::start(Config::default()) else { return };
+    nats.0.reconfigure("store_dir: store", "store_dir: store, limits { max_ack_pending: 20 }");
+    nats.deliver(&Cluster::start(&Shape::one()), 1..=100);
 }

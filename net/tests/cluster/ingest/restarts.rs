@@ -3,6 +3,7 @@
 use nix::sys::signal::Signal;
 
 use super::processes::{Ingest, Server};
+use super::sources::create_user;
 use super::{commands, get, set};
 use crate::daemons::{Cluster, Shape};
 use crate::resp::Reply;
@@ -66,6 +67,24 @@ pub(super) fn count_through_restarts(
         ingest = running.unwrap_or_else(|| counting(cluster, arguments));
     }
     ingest
+}
+
+/// Reads a feed under its default name, and then with one more command. `publish` sends the message with a number.
+pub(super) fn assert_not_read_again(cluster: &Cluster, origin: &str, publish: impl Fn(u64)) {
+    let start = |arguments: &str| {
+        commands::start(&cluster.native(1), &format!("ingest {arguments}"), &["INCR count:{n}", "INCR t"])
+    };
+    let first = counting(cluster, origin);
+    publish(1);
+    first.has_counted(cluster, 1, &["errors: 0"]);
+    let output = start(origin).exits(1, &["read with other templates"]);
+    let source = output.split(' ').find(|word| word.starts_with("quorate-")).expect("the error names the source");
+    let login = create_user(cluster, "ann");
+    counting(cluster, &format!("{origin} {login}")).exits(1, &["another user has read this feed"]);
+    let resumed = start(&format!("{origin} --source {source}"));
+    publish(2);
+    resumed.has_counted(cluster, 2, &["errors: 0"]);
+    assert_eq!(get(cluster, "t"), Some(1));
 }
 
 #[test]

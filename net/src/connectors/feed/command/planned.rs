@@ -114,6 +114,10 @@ impl Words {
         format!("{self}: {why}{decimal}{thousands}")
     }
 
+    pub(crate) fn words(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.iter().map(Vec::as_slice)
+    }
+
     pub(super) fn spec(&self) -> Result<&'static CommandRow, PlanProblem> {
         self.with_args(|args| {
             CATALOG.resolve(args).map_err(|unresolved| match unresolved {

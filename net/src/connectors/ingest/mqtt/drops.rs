@@ -2,7 +2,8 @@
 //!
 //! Mosquitto numbers a session's packets consecutively before it queues or drops them, and saves the number with the session.
 //! So a hole in the ids is a loss, and an id that comes again without the DUP flag shows that the broker has restarted from an
-//! older save. Other brokers choose ids freely.
+//! older save. Its SQLite store saves no number, so there a session with nothing queued starts again at 1. Other brokers choose ids
+//! freely.
 //!
 //! Mosquitto also publishes a count of drops for all clients. That count starts again with the broker and expires a minute after
 //! its last change, so it only confirms holes that prove nothing by themselves.
@@ -23,6 +24,9 @@ pub(super) struct Drops {
     pub(super) is_caught_up: bool,
     /// Whether this connection has had no packet yet that was sent for the first time.
     is_resuming: bool,
+    /// Whether the last connection has ended with nothing unacknowledged, and no packet has come since.
+    pub(super) may_restart: bool,
+    has_restarted: bool,
     /// Skipped ids that have not been reported.
     skipped: u64,
     /// The same for holes that overlapping filters explain.
@@ -68,11 +72,13 @@ impl Drops {
     pub(super) fn record_packet(&mut self, publish: &Publish) -> Novelty {
         let skipped = self.last_id.map(|last| (u64::from(publish.pkid) + 2 * IDS - u64::from(last) - 1) % IDS);
         let is_behind = skipped.is_some_and(|skipped| skipped > IDS / 2);
+        let is_restart = std::mem::take(&mut self.may_restart) && publish.pkid == 1 && !publish.dup;
         // Earlier releases stored no id and acknowledged in any order, so what they left has holes.
         if publish.dup && (is_behind || skipped.is_none()) {
             return if is_behind && self.is_mosquitto { Novelty::Repeated } else { Novelty::Unknown };
         }
         match skipped.unwrap_or(0) {
+            1.. if is_restart => self.has_restarted = true,
             _ if is_behind && self.is_resuming => self.is_rewound = true,
             count if self.may_overlap && count <= OVERLAP_MAX => self.doubtful += count,
             count => self.skipped += count,
@@ -101,6 +107,11 @@ impl Drops {
             .then(|| format!("lost {lost} messages: the MQTT broker's queue was full; raise its max_queued_messages"))
     }
 
+    /// Returns a warning that has not been given.
+    pub(super) fn take_warning(&mut self) -> Option<&'static str> {
+        (self.is_mosquitto && std::mem::take(&mut self.has_restarted)).then_some(RESTARTED)
+    }
+
     /// Returns what [`Self::after`] takes.
     pub(super) fn last_id(&self) -> u16 {
         self.last_id.unwrap_or(0)
@@ -119,6 +130,8 @@ const OVERLAP_MAX: u64 = 7;
 const REWOUND: &str = "messages may be lost or applied twice: the MQTT broker's packet ids went back, so it has \
                        restarted from an older save or dropped over 32,000 messages; lower its autosave_interval, or \
                        raise max_queued_messages";
+const RESTARTED: &str = "the MQTT broker's packet ids start again at 1; that is normal after a restart with its SQLite store, \
+                         but after a crash it may have lost messages";
 
 #[cfg(test)]
 mod tests {
@@ -165,6 +178,19 @@ mod tests {
         assert_eq!(loss_after(&mut drops, &[11]), "");
         drops.record_new_session();
         assert!(loss_after(&mut drops, &[2]).starts_with("lost 1 "));
+    }
+
+    #[test]
+    fn ids_may_start_again_at_1_if_nothing_was_unacknowledged() {
+        for (last_id, loss) in [(100, REWOUND), (40_000, "lost 25535 ")] {
+            let resume = |may_restart| Drops { is_mosquitto: true, may_restart, ..Drops::after(last_id) };
+            let mut drops = resume(true);
+            assert_eq!(loss_after(&mut drops, &[1, 2]), "");
+            assert_eq!([drops.take_warning(), drops.take_warning()], [Some(RESTARTED), None]);
+            assert!(loss_after(&mut drops, &[4]).starts_with("lost 1 "));
+            assert!(loss_after(&mut resume(false), &[1]).starts_with(loss));
+            assert_ne!(loss_after(&mut resume(true), &[2]), "");
+        }
     }
 
     #[test]

@@ -6,12 +6,14 @@
 use std::time::Duration;
 
 use async_nats::jetstream::ErrorCode;
-use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, Info, pull};
+use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, Info, PullConsumer, pull};
 use async_nats::jetstream::context::ConsumerInfoErrorKind;
 use async_nats::jetstream::stream::{ConsumerError, ConsumerErrorKind, RetentionPolicy, Stream};
+use futures_util::StreamExt as _;
 
 use super::BrokerError;
 use crate::connectors::ingest::AHEAD_MAX;
+use crate::connectors::ingest::settings::default_number;
 
 pub(super) struct Consumer {
     /// The name in use, and the spare one.
@@ -50,7 +52,7 @@ impl Consumer {
 
     /// Returns the [origin](super::identity) of the stream, if the consumer carries it.
     pub(super) fn origin_ns(&self) -> Option<u64> {
-        self.info.as_ref()?.config.description.as_ref()?.strip_prefix(DESCRIPTION)?.parse().ok()
+        origin_ns_of(self.info.as_ref()?)
     }
 
     /// Tells the user how to choose the message at which the feed continues.
@@ -87,10 +89,10 @@ impl Consumer {
         if is_queue {
             let _ = stream.delete_consumer(&current).await;
         }
-        let mut created = stream.create_consumer(config.clone()).await;
+        let mut created = create(stream, &config).await;
         if created.as_ref().is_err_and(is_at_limit) && retention != RetentionPolicy::Interest {
             let _ = stream.delete_consumer(&current).await;
-            created = stream.create_consumer(config).await;
+            created = create(stream, &config).await;
         }
         if created.as_ref().is_err_and(is_at_limit) {
             return Err(BrokerError::Fatal(
@@ -110,8 +112,36 @@ pub(super) struct Start {
     pub(super) sequence: u64,
 }
 
+/// Returns the number and the origin of each reader of a stream that has a default name, as far as the server lists them.
+pub(super) async fn default_readers(stream: &Stream) -> Vec<(u32, u64)> {
+    let (mut consumers, mut readers) = (stream.consumers(), Vec::new());
+    while let Some(Ok(info)) = consumers.next().await {
+        readers.extend(default_number(info.name.strip_suffix("-2").unwrap_or(&info.name)).zip(origin_ns_of(&info)));
+    }
+    readers
+}
+
+fn origin_ns_of(info: &Info) -> Option<u64> {
+    info.config.description.as_ref()?.strip_prefix(DESCRIPTION)?.parse().ok()
+}
+
+/// Creates a consumer, with fewer unacknowledged messages if the stream, the account or the server allows no more.
+async fn create(stream: &Stream, config: &pull::Config) -> Result<PullConsumer, ConsumerError> {
+    match stream.create_consumer(config.clone()).await {
+        // The server then chooses a number within its limits.
+        Err(error) if has_code(&error, ErrorCode::CONSUMER_MAX_PENDING_ACK_EXCESS) => {
+            stream.create_consumer(pull::Config { max_ack_pending: 0, ..config.clone() }).await
+        }
+        created => created,
+    }
+}
+
 fn is_at_limit(error: &ConsumerError) -> bool {
-    matches!(error.kind(), ConsumerErrorKind::JetStream(error) if error.error_code() == ErrorCode::MAXIMUM_CONSUMERS_LIMIT)
+    has_code(error, ErrorCode::MAXIMUM_CONSUMERS_LIMIT)
+}
+
+fn has_code(error: &ConsumerError, code: ErrorCode) -> bool {
+    matches!(error.kind(), ConsumerErrorKind::JetStream(error) if error.error_code() == code)
 }
 
 /// Precedes the origin. Servers store it, so it must never change.

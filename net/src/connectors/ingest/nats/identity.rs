@@ -11,6 +11,7 @@ use super::consumer::Consumer;
 use super::nanos;
 use crate::connectors::ingest::checkpoint::Checkpoint;
 use crate::connectors::ingest::marks::{Mark, Marks, short_name};
+use crate::connectors::ingest::settings::default_name;
 use crate::connectors::ingest::{Event, Position, Setup};
 
 /// A stream as one reader knows it. Clusters store the names derived from it, so they must never change.
@@ -42,6 +43,17 @@ impl Identity {
         }
         setup.marks.raise(&latest, identity.origin_ns)?;
         Ok(identity)
+    }
+
+    /// Returns the number of one of the stream's default readers for which this cluster has a position.
+    pub(super) fn find_among(&self, readers: &[(u32, u64)], marks: &mut Marks<'_>) -> Result<Option<u32>, String> {
+        for &(number, origin_ns) in readers {
+            let other = Self { reader: default_name(number), origin_ns, ..self.clone() };
+            if other.position(marks)?.is_some() {
+                return Ok(Some(number));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the name of the stream's checkpoint.
