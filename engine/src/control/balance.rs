@@ -210,6 +210,7 @@ impl Balancer {
                 let holders = self.holders(state, now);
                 decisions = self.loads.relieve(&settings, now, state, (&holders, &self.reach));
             }
+            decisions.retain(|it| it.step.replica.is_none() || may_move_replica(state, it.step.group));
         }
         decisions.truncate(DECISIONS_PER_ORDER_MAX);
         decisions
@@ -402,6 +403,14 @@ fn group_ids(state: &State) -> impl Iterator<Item = GroupId> {
     state.groups().map(|record| record.active().group)
 }
 
+/// Whether the balancer may move a replica of this group. A cluster that began as one node keeps its only replicas in place until
+/// three nodes are up: spread over two, they would be lost with either.
+fn may_move_replica(state: &State, group: GroupId) -> bool {
+    state.nodes_of(group).len() > 1
+        || state.birth().nodes.len() > 1
+        || state.holders().filter_map(|node| state.live_incarnation(node)).count() >= 3
+}
+
 /// Returns where the groups count, and which are free to move.
 fn placed(state: &State) -> Vec<Placed> {
     let is_up = |node: &NodeId| state.live_incarnation(*node).is_some();
@@ -410,8 +419,10 @@ fn placed(state: &State) -> Vec<Placed> {
         let is_free = state.pin_cause(group).is_none() && state.is_led(group) && !state.is_source(group);
         let is_moving = state.move_of(group).is_some_and(|moving| moving.replica.is_some());
         let learners = state.group(group).filter(|_| is_moving).into_iter().flat_map(|record| record.learners());
-        let (uncopied, moves_replicas) =
-            (learners.map(|replica_id| replica_id.node).collect(), is_free && nodes.iter().all(is_up));
+        let (uncopied, moves_replicas) = (
+            learners.map(|replica_id| replica_id.node).collect(),
+            is_free && nodes.iter().all(is_up) && may_move_replica(state, group),
+        );
         Placed {
             group,
             nodes: nodes.to_vec(),

@@ -40,8 +40,13 @@ struct Cluster {
 impl Cluster {
     fn of_three(groups: u32) -> Self {
         let (slots, nodes) = (SlotMap::new(groups).unwrap(), [1, 2, 3].map(NodeId).to_vec());
+        Self::born(Birth { slots, nodes, replicas: 3, write_quorum: 2 })
+    }
+
+    fn born(birth: Birth) -> Self {
+        let (groups, nodes) = (birth.slots.group_count(), birth.nodes.clone());
         let mut cluster = Self {
-            state: State::new(Birth { slots, nodes, replicas: 3, write_quorum: 2 }),
+            state: State::new(birth),
             balancer: Balancer::default(),
             planner: None,
             now: Instant(0),
@@ -56,7 +61,7 @@ impl Cluster {
             large: Vec::new(),
             unable: None,
         };
-        (1..=3).for_each(|node| cluster.start(node, false));
+        nodes.iter().for_each(|node| cluster.start(node.0, false));
         cluster.run(5);
         cluster
     }
@@ -190,6 +195,22 @@ fn two_nodes_that_join_a_second_apart_share_one_plan_and_drain_again() {
     }
     cluster.run(20);
     assert_eq!(cluster.counts(), [[0, 0, 2, 3, 3], [0, 0, 8, 8, 8]]);
+}
+
+#[test]
+fn a_lone_node_keeps_its_only_replicas_until_a_third_node_is_up() {
+    let slots = SlotMap::new(6).unwrap();
+    let mut cluster = Cluster::born(Birth { slots, nodes: vec![NodeId(1)], replicas: 1, write_quorum: 1 });
+    cluster.start(2, false);
+    cluster.start(3, true);
+    assert_eq!(cluster.run(20), []);
+    assert_eq!(cluster.balancer.progress(&cluster.state, cluster.now).planned_count, 0);
+    cluster.demand = vec![300; 6];
+    assert!(cluster.run(20).iter().all(|decision| decision.step.replica.is_none()), "nor does load move them");
+    cluster.demand = vec![0; 6];
+    cluster.start(4, false);
+    cluster.run(30);
+    assert_eq!([1, 2, 4].map(|node| cluster.state.left(NodeId(node)).held), [2; 3]);
 }
 
 #[test]
