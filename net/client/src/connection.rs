@@ -9,8 +9,10 @@
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use quorate_engine::control::founding::ClusterIdentity;
 use quorate_engine::time::Instant;
 
 use super::endpoint::Endpoint;
@@ -34,6 +36,8 @@ static NEXT_ID: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new
 #[derive(Debug)]
 pub(super) struct Connection {
     name: String,
+    /// See [`Endpoint::identity`].
+    identity: Arc<OnceLock<ClusterIdentity>>,
     #[cfg(feature = "tokio")]
     id: u64,
     stream: Stream,
@@ -87,6 +91,7 @@ impl Connection {
         hello.encode(tunnel.as_mut().map_or(&mut output, |tunnel| &mut tunnel.plain));
         Ok(Self {
             name: endpoint.name.clone(),
+            identity: Arc::clone(&endpoint.identity),
             #[cfg(feature = "tokio")]
             id: NEXT_ID.fetch_add(1, std::sync::atomic::Ordering::Relaxed),
             stream,
@@ -211,6 +216,7 @@ impl Connection {
                 match frame.body {
                     Body::Welcome(welcome) => {
                         cluster = Some(check_welcome(&self.name, &welcome, options)?);
+                        check_identity(&self.name, &welcome, &self.identity)?;
                         self.phase = Phase::Up;
                         frames.enter(Stage::Server);
                     }
@@ -268,6 +274,24 @@ impl Connection {
 impl AsFd for Connection {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.stream.as_fd()
+    }
+}
+
+/// Binds the client to the first cluster that has an identity, and refuses the nodes of any other.
+fn check_identity(address: &str, welcome: &Welcome<'_>, own: &OnceLock<ClusterIdentity>) -> Result<(), ConnectError> {
+    let (found, name) = (welcome.identity(), welcome.cluster);
+    match (found, found.map(|found| own.get_or_init(|| found)).or_else(|| own.get())) {
+        (Some(found), Some(own)) if found != *own => Err(ConnectError::WrongCluster {
+            address: address.to_owned(),
+            found: format!("{name} with identity {found}"),
+            expected: format!("the one with identity {own} that this client has used"),
+        }),
+        (None, Some(own)) => Err(ConnectError::Rejected {
+            address: address.to_owned(),
+            code: RejectCode::NotRegistered,
+            text: format!("the node is not in the cluster with identity {own}: it is still starting, or is in another"),
+        }),
+        _ => Ok(()),
     }
 }
 

@@ -2,8 +2,10 @@
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use quorate_engine::control::founding::ClusterIdentity;
 use quorate_engine::ids::CpuId;
 use quorate_engine::time::Instant;
 use socket2::SockAddr;
@@ -20,6 +22,8 @@ pub(super) struct Endpoint {
     pub(super) name: String,
     pub(super) address: SockAddr,
     pub(super) security: Security,
+    /// The first cluster that the client has reached, and the only one that it uses. All its endpoints share this.
+    pub(super) identity: Arc<OnceLock<ClusterIdentity>>,
 }
 
 impl Endpoint {
@@ -43,13 +47,14 @@ pub(super) struct Endpoints {
 impl Endpoints {
     /// Resolves all addresses: a name may stand for several.
     pub(super) fn resolve(addresses: &[String], security: &Security) -> Result<Self, ConnectError> {
-        let mut endpoints = Vec::new();
+        let (mut endpoints, identity) = (Vec::new(), Arc::default());
         for name in addresses {
             let resolved = resolve(name).map_err(|source| ConnectError::Resolve { address: name.clone(), source })?;
             endpoints.extend(resolved.into_iter().map(|address| Endpoint {
                 name: name.clone(),
                 address,
                 security: security.clone(),
+                identity: Arc::clone(&identity),
             }));
         }
         if endpoints.is_empty() {
@@ -70,7 +75,7 @@ impl Endpoints {
             address.set_port(address.port().checked_add(1)?.checked_add(cpu.0)?);
             address.into()
         };
-        Some(Endpoint { name: name.to_owned(), address, security: current.security.clone() })
+        Some(Endpoint { name: name.to_owned(), address, ..current.clone() })
     }
 
     /// Whether the address in use is `name`.

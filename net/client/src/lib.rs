@@ -440,7 +440,7 @@ pub enum ConnectError {
         /// A human-readable message.
         text: String,
     },
-    /// The node belongs to a different cluster.
+    /// The node belongs to a different cluster than the options name, or than the client has reached before.
     #[error("{address}: belongs to cluster {found}, not {expected}")]
     WrongCluster {
         /// The configured address.

@@ -350,8 +350,12 @@ mod tests {
         // A Unix socket delivers bytes before the write returns.
         let path = std::env::temp_dir().join(format!("quorate-probes-{}-{answer_count}", std::process::id()));
         let listener = UnixListener::bind(&path).unwrap();
-        let endpoint =
-            Endpoint { name: String::new(), address: SockAddr::unix(&path).unwrap(), security: Security::default() };
+        let endpoint = Endpoint {
+            name: String::new(),
+            address: SockAddr::unix(&path).unwrap(),
+            security: Security::default(),
+            identity: std::sync::Arc::default(),
+        };
         let (options, mut now) = (ClientOptions::default(), Instant(0));
         let connection = Some(Connection::open(&endpoint, &options, options.connect_timeout, now).unwrap());
         let mut target = Target { connection, is_leader: false, ..Target::new(NodeId(1), endpoint) };

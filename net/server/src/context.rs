@@ -49,6 +49,7 @@ use crossbeam::utils::CachePadded;
 use dashmap::{DashMap, DashSet};
 use parking_lot::Mutex;
 use quorate_client::wire::Audience;
+use quorate_engine::control::founding::ClusterIdentity;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, GroupId, NodeId, ReplicaId};
 use quorate_engine::serving::Frequencies;
@@ -149,6 +150,8 @@ pub(crate) struct Shared {
     /// Whether the node has failed or has been stopped.
     pub termination: Termination,
     pub led_slots: led_slots::LedSlots,
+    /// The identity of this node's cluster. The control thread sets it as soon as it is known.
+    pub identity: std::sync::OnceLock<ClusterIdentity>,
     /// Whether a second cluster of this name has been noticed.
     pub conflict: conflict::Conflict,
     /// The cluster's feature version and upgrade progress.
@@ -168,6 +171,11 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// Returns the identity of this node's cluster, unless it has none yet or this node has not learned it.
+    pub(crate) fn identity(&self) -> Option<ClusterIdentity> {
+        self.identity.get().copied()
+    }
+
     pub(crate) fn new(facts: &Facts, bells: &[Arc<Wakeup>], sink_queue: Option<SinkQueue>) -> Self {
         Self {
             clients: DashMap::new(),
@@ -202,6 +210,7 @@ impl Shared {
             is_pause_for_writes: AtomicBool::new(false),
             termination: Termination::default(),
             led_slots: led_slots::LedSlots::default(),
+            identity: std::sync::OnceLock::new(),
             conflict: conflict::Conflict::default(),
             stop: Stop::default(),
             is_cut_off: AtomicBool::new(false),

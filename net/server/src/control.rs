@@ -131,8 +131,10 @@ impl Control {
         outbox: Outbox,
     ) -> Self {
         let env = Env { facts, shared, now: clock::now() };
-        let (mut net, membership) =
-            (Network::new(outbox), Membership::new(&env, registration.saved_founding(), record));
+        let (mut net, membership) = (
+            Network::new(outbox),
+            Membership::new(&env, [core.stored_founding(), registration.saved_founding()], record),
+        );
         core.follow_voters(&env, &mut net, membership.members().voters());
         let upgrade = Upgrade::new(core.state_to_restore());
         // A core of one waits for no other node.

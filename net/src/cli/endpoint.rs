@@ -1,5 +1,6 @@
 //! The cluster endpoint that a subcommand connects to, as given on the command line.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -21,6 +22,9 @@ pub struct Door {
     answered: AtomicUsize,
     #[command(flatten)]
     login: Login,
+    /// The identity of the first cluster that was reached. The command uses no other.
+    #[arg(skip)]
+    identity: OnceLock<String>,
 }
 
 impl Door {
@@ -80,9 +84,29 @@ impl Door {
         self.login.security()
     }
 
-    /// Connects to another node of the cluster with the same credentials.
+    /// Connects to any node of the cluster with the same credentials. Fails if the address has passed to another cluster.
     pub(super) fn open_at(&self, address: &str, timeout: Duration) -> Result<Asker, AskError> {
-        Asker::connect_with(address, self.password(), timeout, &self.login.security())
+        let mut asker = Asker::connect_with(address, self.password(), timeout, &self.login.security())?;
+        match asker.ask_text(&[b"INFO", b"server"]) {
+            Err(AskError::Refused { text, .. }) if text.starts_with("NOPERM") => {}
+            info => self.check_identity(address, &info?)?,
+        }
+        Ok(asker)
+    }
+
+    fn check_identity(&self, address: &str, info: &str) -> Result<(), AskError> {
+        let found = info.lines().find_map(|line| line.strip_prefix("quorate_cluster_identity:"));
+        let own = found.map(|found| self.identity.get_or_init(|| found.to_owned())).or_else(|| self.identity.get());
+        let text = match (found, own) {
+            (Some(found), Some(own)) if found != own => {
+                format!("this address belongs to another cluster (identity {found}, not {own})")
+            }
+            (None, Some(own)) => {
+                format!("this node is not in the cluster with identity {own}: it is still starting, or is in another")
+            }
+            _ => return Ok(()),
+        };
+        Err(AskError::Refused { address: address.to_owned(), text })
     }
 }
 

@@ -87,6 +87,7 @@ fn greetings() -> Vec<Case> {
     });
     let hello = Hello {
         cluster: "prices",
+        identity: None,
         role: Role::Peer,
         node: NodeId(2),
         incarnation: Incarnation(0x1122_3344_5566_7788),

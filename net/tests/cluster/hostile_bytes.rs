@@ -311,6 +311,7 @@ fn push_append(out: &mut Vec<u8>, epoch: u64) {
 fn peer_hello(cluster: &Cluster, node: u16, fingerprint: u64) -> Hello<'_> {
     Hello {
         cluster: cluster.name(),
+        identity: converse(cluster, b"", |body| if let Body::Welcome(it) = body { Some(it.identity()) } else { None }),
         role: Role::Peer,
         node: NodeId(node),
         incarnation: Incarnation(99),

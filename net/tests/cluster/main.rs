@@ -36,6 +36,7 @@ mod following;
 mod graceful_stop;
 mod grown;
 mod hostile_bytes;
+mod identity;
 mod ingest;
 mod joining;
 mod large_bitmaps;

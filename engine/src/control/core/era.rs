@@ -41,6 +41,7 @@ use super::gate::Durable;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
 use crate::base::time::Instant;
+use crate::control::founding::{ClusterIdentity, Founding};
 use crate::control::state::State;
 use crate::util::cold::ColdCollect;
 
@@ -56,6 +57,9 @@ pub struct Era {
     pub start: Option<State>,
     /// The numbers of the stores from which the core was restored, in this order; see [`Restoration`](super::Restoration).
     pub restored_from: Vec<u64>,
+    /// The cluster's identity, if an earlier era has settled it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub identity: Option<ClusterIdentity>,
 }
 
 /// Identifies an era.
@@ -129,7 +133,7 @@ impl Era {
     /// The first era, of a core that has agreed on nothing yet.
     #[must_use]
     pub fn first(stores: BTreeMap<NodeId, u64>) -> Self {
-        Self { number: 1, stores, start: None, restored_from: Vec::new() }
+        Self { number: 1, stores, start: None, restored_from: Vec::new(), identity: None }
     }
 
     /// Returns the era that follows, if a state ends this one.
@@ -139,8 +143,14 @@ impl Era {
             Some(replaced) => self.stores.clone().into_iter().chain([replaced]).cold_collect(),
             None => end.next_stores()?.clone(),
         };
-        let restored_from = self.restored_from.clone();
-        Some(Self { number: self.number.checked_add(1)?, stores, start: Some(end.carried_over()), restored_from })
+        let (restored_from, identity) = (self.restored_from.clone(), Founding::of(self, Some(end)).identity());
+        Some(Self {
+            number: self.number.checked_add(1)?,
+            stores,
+            start: Some(end.carried_over()),
+            restored_from,
+            identity,
+        })
     }
 
     /// Returns the era's id.
@@ -183,20 +193,21 @@ struct EraParts {
     stores: BTreeMap<NodeId, u64>,
     start: Option<State>,
     restored_from: Vec<u64>,
+    identity: Option<ClusterIdentity>,
 }
 
 impl TryFrom<EraParts> for Era {
     type Error = &'static str;
 
     fn try_from(parts: EraParts) -> Result<Self, Self::Error> {
-        let EraParts { number, stores, start, restored_from } = parts;
+        let EraParts { number, stores, start, restored_from, identity } = parts;
         // A later era without an initial state would bootstrap a second cluster.
         let is_begun = match &start {
             None => number == 1 && restored_from.is_empty(),
             Some(state) => number > 1 && state.replaced().is_none() && state.next_stores().is_none(),
         };
         if is_begun {
-            Ok(Self { number, stores, start, restored_from })
+            Ok(Self { number, stores, start, restored_from, identity })
         } else {
             Err("a core configuration has an invalid first entry")
         }

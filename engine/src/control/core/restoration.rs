@@ -39,6 +39,7 @@ use serde::{Deserialize, Serialize};
 use super::entry::{Entry, Image};
 use super::era::{Era, EraId, Pledge};
 use crate::base::ids::NodeId;
+use crate::control::founding::Founding;
 use crate::control::state::State;
 use crate::util::cold::ColdCollect;
 use crate::util::flat::FlatMap;
@@ -210,7 +211,8 @@ impl Restoration {
         let number = self.era.number.saturating_add(ERA_JUMP);
         let mut restored_from = self.era.restored_from.clone();
         restored_from.push(self.store);
-        Era { number, stores, start: Some(known.restored(at_ms, self.me)), restored_from }
+        let identity = Founding::of(&self.era, Some(known)).identity();
+        Era { number, stores, start: Some(known.restored(at_ms, self.me)), restored_from, identity }
     }
 
     /// Returns why a peer's status rules out the restore, if it does.

@@ -16,6 +16,10 @@ impl State {
         UpgradeStatus { version: self.feature_version, target: self.target(), nodes: self.supported().cold_collect() }
     }
 
+    pub(in crate::control) fn feature_version(&self) -> FeatureVersion {
+        self.feature_version
+    }
+
     /// Returns the version that a core store or a starting process must support.
     pub(in crate::control) fn required_version(&self) -> FeatureVersion {
         if self.target() == self.feature_version { self.feature_version } else { self.upgrade_status().required() }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use quorate_engine::cache::touched;
 use quorate_engine::config::READ_LEASE_MAX;
+use quorate_engine::control::founding::ClusterIdentity;
 use quorate_engine::entry::{Entries, EntryKind};
 use quorate_engine::ids::{CpuId, EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use quorate_engine::machine::answer::Answer;
@@ -185,10 +186,11 @@ struct Raw<'a> {
 impl<'a> Raw<'a> {
     fn hello(self) -> Result<Hello<'a>, DecodeError> {
         let (head, password) = self.split::<ArchivedHelloHead>()?;
-        self.zero(&head.zero)?;
+        let identity = head.identity.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
         self.tail_len(password, u64::from(head.password_len.to_native()), PASSWORD_BYTES_MAX)?;
         let hello = Hello {
             cluster: self.name(&head.cluster, head.cluster_len)?,
+            identity: ClusterIdentity::from_bits(identity),
             role: head.role,
             node: NodeId(head.node.to_native()),
             incarnation: Incarnation(head.incarnation.to_native()),

@@ -1,6 +1,7 @@
 //! The connection handshake: `Hello`, `Welcome` and `Reject`.
 
 use quorate_engine::Unaligned;
+use quorate_engine::control::founding::ClusterIdentity;
 use quorate_engine::ids::{CpuId, Incarnation, NodeId};
 use rkyv::bytecheck::CheckBytes;
 use rkyv::{Archive, Portable, Serialize};
@@ -18,6 +19,9 @@ pub const NODES_MAX: usize = 64;
 pub const ADDRESS_BYTES_MAX: usize = 255;
 /// Longest text of a [`Reject`], in bytes.
 pub(super) const REJECT_TEXT_BYTES_MAX: usize = 512;
+
+/// Marks a [`Welcome::incarnation`] that holds the cluster's identity. No incarnation is so high.
+const HOLDS_IDENTITY: u64 = 1 << 63;
 
 pub(super) const HELLO_BYTES_MAX: u32 = 1024;
 pub(super) const WELCOME_BYTES_MAX: u32 = 32 << 10;
@@ -48,6 +52,8 @@ pub enum Role {
 pub struct Hello<'a> {
     /// The cluster name, at most [`CLUSTER_BYTES_MAX`] bytes. A client may leave it empty to accept any cluster.
     pub cluster: &'a str,
+    /// The identity of the sender's cluster, if it knows one. `None` for a client, and below feature version 7.
+    pub identity: Option<ClusterIdentity>,
     /// The sender's role.
     pub role: Role,
     /// The node; 0 for a client.
@@ -95,7 +101,8 @@ pub(super) struct HelloHead {
     pub(super) password_len: u16,
     pub(super) cluster_len: u8,
     pub(super) role: Role,
-    pub(super) zero: [u8; 6],
+    /// Little-endian; 0 for none.
+    pub(super) identity: [u8; 6],
 }
 
 impl<'a> Hello<'a> {
@@ -104,6 +111,7 @@ impl<'a> Hello<'a> {
     pub const fn client(cluster: &'a str, password: &'a [u8]) -> Self {
         Self {
             cluster,
+            identity: None,
             role: Role::Client,
             node: NodeId(0),
             incarnation: Incarnation(0),
@@ -124,6 +132,7 @@ impl<'a> Hello<'a> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let (cluster, cluster_len) = padded_name(self.cluster);
         assert!(self.password.len() <= PASSWORD_BYTES_MAX, "a password of {} bytes", self.password.len());
+        let [identity @ .., _, _] = ClusterIdentity::to_bits(self.identity).to_le_bytes();
         let head = HelloHead {
             cluster,
             incarnation: self.incarnation.0,
@@ -137,7 +146,7 @@ impl<'a> Hello<'a> {
             password_len: u16::try_from(self.password.len()).expect("asserted above"),
             cluster_len,
             role: self.role,
-            zero: [0; 6],
+            identity,
         };
         push_frame(out, Kind::Hello, About::NOTHING, |out| {
             push_archived(out, &head);
@@ -167,7 +176,7 @@ pub struct Welcome<'a> {
     pub cluster: &'a str,
     /// The node.
     pub node: NodeId,
-    /// The node's incarnation.
+    /// The node's incarnation. A client gets the cluster's [identity](Self::identity) in its place, if there is one.
     pub incarnation: Incarnation,
     /// The CPU that owns this connection.
     pub cpu: CpuId,
@@ -212,6 +221,20 @@ pub(super) struct WelcomeHead {
 }
 
 impl Welcome<'_> {
+    /// Tells a client the cluster's identity. It replaces the incarnation, which no client uses, since released clients refuse
+    /// a frame whose reserved bytes are set.
+    #[must_use]
+    pub fn with_identity(self, identity: Option<ClusterIdentity>) -> Self {
+        let marked = identity.map(|_| Incarnation(HOLDS_IDENTITY | ClusterIdentity::to_bits(identity)));
+        Self { incarnation: marked.unwrap_or(self.incarnation), ..self }
+    }
+
+    /// Returns the cluster's identity, if the node has told it.
+    #[must_use]
+    pub fn identity(&self) -> Option<ClusterIdentity> {
+        ClusterIdentity::from_bits(self.incarnation.0).filter(|_| self.incarnation.0 & HOLDS_IDENTITY != 0)
+    }
+
     /// Appends the frame to `out`.
     ///
     /// # Panics
@@ -305,7 +328,7 @@ fn split_address(bytes: &[u8]) -> Option<(NodeId, &str, &[u8])> {
 #[bytecheck(crate = rkyv::bytecheck)]
 #[repr(u8)]
 pub enum RejectCode {
-    /// The cluster names differ.
+    /// The cluster names differ, or the identities. For identities, `theirs` and `ours` are their bits.
     WrongCluster,
     /// The wire versions differ. `theirs` is the rejected side's, and `ours` the rejecting side's.
     WrongVersion,

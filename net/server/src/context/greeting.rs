@@ -1,9 +1,14 @@
 //! Builds and validates the handshake of peer and native connections.
+//!
+//! Two nodes link only if they know the same cluster identity, or both know none. The listener checks that, and names its own in the
+//! rejection, from which a node without one learns it. A client is told the identity, and checks it itself.
 
 use quorate_client::wire::{AddressList, Hello, Reject, RejectCode, Role, Welcome};
+use quorate_engine::control::founding::ClusterIdentity;
 use quorate_engine::ids::{CpuId, Incarnation, ReplicaId};
 use quorate_resp::session::Password;
 
+use super::Shared;
 use super::facts::Facts;
 use super::members::Members;
 use crate::io::transport::{ConnId, Outbox};
@@ -29,10 +34,16 @@ pub(crate) enum ListenerKind {
 pub(crate) type Rejection = (RejectCode, [u64; 2], String);
 
 /// Returns the dialler's opening message. `replica` is `None` until this process is registered.
-pub(crate) fn hello(facts: &Facts, role: Role, replica: Option<ReplicaId>, cpu: CpuId) -> Hello<'_> {
+pub(crate) fn hello<'a>(
+    (facts, shared): (&'a Facts, &Shared),
+    role: Role,
+    replica: Option<ReplicaId>,
+    cpu: CpuId,
+) -> Hello<'a> {
     let placement = &facts.placement;
     Hello {
         cluster: &facts.settings.cluster().id,
+        identity: shared.identity(),
         role,
         node: facts.node,
         incarnation: replica.map_or(Incarnation(0), |replica| replica.incarnation),
@@ -70,7 +81,7 @@ pub(crate) fn welcome<'a>(
 
 /// Returns the reason to reject `hello`, if any. On the control listener, the membership check is left to the core.
 pub(crate) fn rejection(
-    facts: &Facts,
+    (facts, shared): (&Facts, &Shared),
     members: &Members,
     hello: &Hello<'_>,
     listener: ListenerKind,
@@ -101,6 +112,9 @@ pub(crate) fn rejection(
     if let Some(text) = wrong_listener {
         return Some((RejectCode::NoSuchDoor, [0; 2], text));
     }
+    if hello.identity.zip(shared.identity()).is_some_and(|(theirs, ours)| theirs != ours) {
+        return identity_rejection(facts, shared.identity(), hello, listener);
+    }
     if hello.node == facts.node {
         let text = format!("this is node {} itself: two nodes have the same node.id", facts.node);
         return Some((RejectCode::OwnNode, [0; 2], text));
@@ -118,7 +132,41 @@ pub(crate) fn rejection(
     if hello.fingerprint != facts.fingerprint {
         return Some((RejectCode::WrongSettings, [hello.fingerprint, facts.fingerprint], difference(facts, hello)));
     }
-    None
+    // Last, so that a node learns the identity only of a cluster that it fits.
+    identity_rejection(facts, shared.identity(), hello, listener)
+}
+
+fn identity_rejection(
+    facts: &Facts,
+    ours: Option<ClusterIdentity>,
+    hello: &Hello<'_>,
+    listener: ListenerKind,
+) -> Option<Rejection> {
+    let (node, other) = (facts.node, hello.node);
+    let (code, text) = match (hello.identity, ours) {
+        (theirs, ours) if theirs == ours => return None,
+        (Some(theirs), Some(ours)) => (
+            RejectCode::WrongCluster,
+            format!(
+                "node {other} belongs to another cluster of this name (identity {theirs}) than node {node} (identity {ours}); \
+                 an address that it knows has passed to node {node}, or its node.data_dir is of an earlier cluster"
+            ),
+        ),
+        // An earlier release logs this text, and a current one goes on with the identity.
+        (None, Some(ours)) if listener == ListenerKind::Control => (
+            RejectCode::WrongCluster,
+            format!(
+                "the cluster of node {node} (identity {ours}) requires feature version 7; node {other} belongs to another \
+                 cluster of this name, or must be started with the current release"
+            ),
+        ),
+        (theirs, _) => {
+            let unaware = if theirs.is_none() { other } else { node };
+            let text = format!("node {unaware} has yet to learn the cluster's identity, or belongs to another cluster");
+            (RejectCode::NotRegistered, text)
+        }
+    };
+    Some((code, [hello.identity, ours].map(ClusterIdentity::to_bits), text))
 }
 
 fn postgres_tag(facts: &Facts) -> &'static [u8] {

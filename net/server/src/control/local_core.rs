@@ -19,6 +19,7 @@ use std::time::Duration;
 use quorate_engine::control::core::{
     BufferedStore, Core, CoreInput, CoreOutput, CoreSettings, Era, EraId, EraStore as _, Place, Standing, known,
 };
+use quorate_engine::control::founding::Founding;
 use quorate_engine::control::operation::Operation;
 use quorate_engine::control::rates::RoundTrip;
 use quorate_engine::control::state::State;
@@ -246,6 +247,16 @@ impl LocalCore {
 
     pub(super) fn state_to_restore(&self) -> Option<&State> {
         if let Role::Restoring(restoring) = &self.role { Some(restoring.state()) } else { None }
+    }
+
+    /// Returns the founding of the cluster that this node's store belongs to. Reads the store's whole log.
+    pub(super) fn stored_founding(&self) -> Option<Founding> {
+        let store = match &self.role {
+            Role::None | Role::Bootstrapping(..) | Role::Joining(_) | Role::Suspended(_) => return None,
+            Role::Demoted(store, _) | Role::Voting(_, store) => store,
+            Role::Restoring(restoring) => restoring.store(),
+        };
+        Some(Founding::of(&store.era()?, known(store).as_ref()))
     }
 
     /// See [`Store::failure`].

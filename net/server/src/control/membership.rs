@@ -1,18 +1,23 @@
 //! Which cluster this process belongs to, and which nodes are in it.
 //!
-//! A core may be founded anew under the same name. Core nodes notice that when they compare stores. The other nodes
-//! remember the [`Founding`] that has registered them, also beside their saved data, and a core node sends its own
-//! before anything else. On a mismatch each side ignores the other. A core of one needs no other node to found a
-//! cluster, so it also stops when a member that it has never registered connects. That works for members of any release.
+//! A node takes the cluster's identity from its core store, its record or its saved data, and keeps it while it runs. One that has
+//! none of them adopts the identity of the first core node that it dials, never that of a node that dials it. Handshakes compare it.
+//!
+//! A cluster below feature version 7 has no identity. Its core nodes compare stores. The other nodes remember the [`Founding`] that
+//! has registered them, and a core node sends its own before anything else. On a mismatch each side ignores the other.
+//!
+//! A core of one needs no other node to found a cluster. So the process that has done that stops when a member of another cluster
+//! connects: it may have lost its disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_client::wire::Hello;
+use quorate_client::wire::{Hello, Role};
 use quorate_engine::control::directory::Directory;
-use quorate_engine::control::founding::Founding;
+use quorate_engine::control::founding::{ClusterIdentity, Founding};
 use quorate_engine::control::roster::Doors;
+use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::{Incarnation, NodeId};
 
 use super::env::Env;
@@ -40,6 +45,10 @@ pub(super) struct Membership {
     founding: Option<Founding>,
     /// Whether the process has data or an incarnation of that cluster. Until then it follows any core.
     is_bound: bool,
+    /// The cluster of the core store when the process started.
+    stored: Option<Founding>,
+    /// The voters at whose addresses another cluster has last answered.
+    displaced: FlatSet<NodeId>,
     members: Members,
     /// 0 before the first roster.
     roster_version: u64,
@@ -53,17 +62,31 @@ pub(super) struct Membership {
 }
 
 impl Membership {
-    /// `saved` is the cluster of the node's saved data.
-    pub(super) fn new(env: &Env, saved: Option<Founding>, record: Option<Record>) -> Self {
+    /// `stored` and `saved` are the clusters of the node's core store and of its saved data.
+    pub(super) fn new(env: &Env, [stored, saved]: [Option<Founding>; 2], record: Option<Record>) -> Self {
         let cluster = record.as_ref().map(|record| record.cluster.clone());
         let origin = cluster.as_ref().map(|cluster| cluster.origin.clone());
         let (founding, directory) = cluster.map(|cluster| (cluster.founding, cluster.directory)).unzip();
         let members = directory
             .as_ref()
             .map_or_else(|| Members::configured(&env.facts), |it| Members::from_directory(&env.facts, it));
-        let founding = founding.or(saved);
+        if let Some(identity) = [&stored, &founding, &saved].into_iter().flatten().find_map(Founding::identity) {
+            adopt(env, identity);
+        }
+        let founding = founding.or(saved).map(|founding| founding.or_identity(env.shared.identity()));
         let (is_bound, caches) = (founding.is_some(), CacheNodes::default());
-        let membership = Self { is_bound, founding, members, roster_version: 0, caches, directory, origin, record };
+        let membership = Self {
+            is_bound,
+            stored,
+            displaced: FlatSet::new(),
+            founding,
+            members,
+            roster_version: 0,
+            caches,
+            directory,
+            origin,
+            record,
+        };
         if membership.has_record() {
             membership.post_members(env);
         }
@@ -95,13 +118,80 @@ impl Membership {
         }
     }
 
-    /// Adopts the identity of a core if it is newer, and returns whether it is.
-    pub(super) fn advance(&mut self, core: Founding) -> bool {
-        let is_new = self.founding.as_ref() != Some(&core) && self.founding().is_none_or(|own| own.is_before(&core));
-        if is_new {
-            self.founding = Some(core);
+    /// Adopts the founding of a core if it is newer, and its identity. Returns whether anything has changed.
+    pub(super) fn advance(&mut self, env: &Env, core: Founding) -> bool {
+        core.identity().into_iter().for_each(|identity| adopt(env, identity));
+        let kept = self.founding().filter(|own| !own.is_before(&core)).cloned();
+        let founding = kept.unwrap_or(core).or_identity(env.shared.identity());
+        if let Some(record) = &mut self.record
+            && record.cluster.founding.identity().is_none()
+            && founding.identity().is_some()
+        {
+            record.cluster.founding = founding.clone();
+            save(env, record);
         }
+        let is_new = self.founding.as_ref() != Some(&founding);
+        self.founding = Some(founding);
         is_new
+    }
+
+    /// Whether `core` is this node's cluster with an identity that its own founding still lacks.
+    pub(super) fn gains_identity(&self, core: &Founding) -> bool {
+        self.founding
+            .as_ref()
+            .is_some_and(|own| own.identity().is_none() && Some(own.expected_identity()) == core.identity())
+    }
+
+    /// Returns the identity that the cluster of this node's store or data gets at its upgrade, if it has either.
+    fn expected_identity(&self, core: &LocalCore) -> Option<ClusterIdentity> {
+        let voting = core.voter().map(|voter| Founding::of(voter.era(), voter.state()));
+        voting.as_ref().or(self.founding()).or(self.stored.as_ref()).map(Founding::expected_identity)
+    }
+
+    /// Prepares the check of a handshake: a member that has missed the end of the upgrade adopts its cluster's identity. Halts a lone
+    /// founder for a member of another cluster with the same settings.
+    pub(super) fn check_identity(&self, env: &Env, net: &Network, core: &LocalCore, hello: &Hello<'_>) {
+        if let Some(identity) =
+            hello.identity.filter(|it| env.shared.identity().is_none() && self.expected_identity(core) == Some(*it))
+        {
+            adopt(env, identity);
+        }
+        let is_namesake = hello.role == Role::Control && hello.fingerprint == env.facts.fingerprint;
+        // One that has started with its store did not lose it: the address has passed to it from another cluster.
+        let may_be_second = self.stored.is_none() || hello.identity.is_none();
+        if is_namesake && may_be_second && hello.identity != env.shared.identity() {
+            check_refused(env, net, core, hello);
+        }
+    }
+
+    /// Handles the identity with which the address of a voter has rejected this node.
+    pub(super) fn handle_identity(&mut self, env: &Env, core: &LocalCore, node: NodeId, found: ClusterIdentity) {
+        let own = env.shared.identity().or_else(|| self.expected_identity(core));
+        let Some(own) = own.filter(|own| *own != found) else { return adopt(env, found) };
+        if self.displaced.insert(node) {
+            tracing::error!(
+                node = node.0,
+                identity = %found,
+                expected = %own,
+                "a node of another cluster of this name answers at the address of this core node; going on without it"
+            );
+            self.review_displaced(env);
+        }
+    }
+
+    /// Records that a voter has accepted this node.
+    pub(super) fn record_welcome(&mut self, env: &Env, node: NodeId) {
+        if self.displaced.remove(&node) {
+            self.record_conflict(env, node, false);
+            self.review_displaced(env);
+        }
+    }
+
+    /// Reports a conflict while the other voters are no majority.
+    fn review_displaced(&self, env: &Env) {
+        let displaced_count = self.members.voters().iter().filter(|voter| self.displaced.contains(*voter)).count();
+        let is_core_lost = 2 * displaced_count >= self.members.voters().len();
+        self.displaced.iter().for_each(|node| self.record_conflict(env, *node, is_core_lost));
     }
 
     pub(super) fn record_roster(
@@ -141,6 +231,7 @@ impl Membership {
         if !is_own || self.origin.as_ref().is_some_and(|own| own.is_rival_of(origin)) {
             return false;
         }
+        *founding = founding.clone().or_identity(env.shared.identity());
         self.origin.take_if(|own| origin.is_before(own));
         *origin = self.origin.get_or_insert_with(|| origin.clone()).clone();
         if Some(directory.version) <= self.directory_version() {
@@ -154,9 +245,7 @@ impl Membership {
             let shared = self.record.take().filter(|record| record.has_joined).map(|record| record.settings);
             let (has_joined, shared) = (shared.is_some(), shared.unwrap_or_else(|| settings.shared()));
             let record = self.record.insert(Record { node: env.facts.node, has_joined, settings: shared, cluster });
-            if let Err(error) = RecordFile::of(settings).save(record) {
-                tracing::warn!(%error, "cannot save the cluster's members in node.data_dir");
-            }
+            save(env, record);
         }
         true
     }
@@ -180,12 +269,25 @@ impl Membership {
     }
 }
 
+/// Binds this process to a cluster, unless it is bound already.
+fn adopt(env: &Env, identity: ClusterIdentity) {
+    if env.shared.identity.set(identity).is_ok() {
+        tracing::info!(%identity, "the cluster's identity is known");
+    }
+}
+
+fn save(env: &Env, record: &Record) {
+    if let Err(error) = RecordFile::of(&env.facts.settings).save(record) {
+        tracing::warn!(%error, "cannot save the cluster's members in node.data_dir");
+    }
+}
+
 /// Checks what a node outside the core has reported so far, and sends it the core's identity. Halts a lone founder.
 pub(super) fn check_peer(env: &Env, net: &mut Network, core: &LocalCore, index: usize) {
     let (voters, peer) = (net.other_core_nodes(), net.peer(index));
     let (Some(node), Some(voter)) = (peer.node.filter(|node| !voters.contains(node)), core.voter()) else { return };
     let Some(store) = core.store_info(env) else { return };
-    let founding = Founding::of(voter.era());
+    let founding = Founding::of(voter.era(), voter.state()).or_identity(env.shared.identity());
     let mut is_foreign = peer.founding.as_ref().is_some_and(|theirs| !theirs.accepts(&founding));
     if (is_foreign || peer.was_registered) && voters.is_empty() && !core.has_registered(node) {
         halt(env, node);
@@ -197,10 +299,11 @@ pub(super) fn check_peer(env: &Env, net: &mut Network, core: &LocalCore, index: 
     net.reply(index, &FromCore::Store(StoreInfo { founding: Some(founding), is_foreign, ..store }));
 }
 
-/// Halts a lone founder for a running member that has yet to prove the password. One of an older release never will.
+/// Halts a lone founder for a refused node that is a member of some cluster.
 pub(super) fn check_refused(env: &Env, net: &Network, core: &LocalCore, hello: &Hello<'_>) {
     let is_alone = core.voter().is_some() && net.other_core_nodes().is_empty();
-    if is_alone && hello.incarnation != Incarnation(0) && !core.has_registered(hello.node) {
+    let is_foreign = hello.identity.is_some() && hello.identity != env.shared.identity();
+    if is_alone && (is_foreign || hello.incarnation != Incarnation(0)) && !core.has_registered(hello.node) {
         halt(env, hello.node);
     }
 }

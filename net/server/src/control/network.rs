@@ -15,7 +15,7 @@ use std::mem;
 use std::time::Duration;
 
 use omnipaxos::messages::Message;
-use quorate_client::wire::{AddressList, BodyLimits, FrameReader, Hello, Reject, Role, Stage};
+use quorate_client::wire::{AddressList, BodyLimits, FrameReader, Hello, Reject, RejectCode, Role, Stage};
 use quorate_engine::control::core::{Era, Standing};
 use quorate_engine::control::founding::Founding;
 use quorate_engine::flat::FlatMap;
@@ -32,6 +32,7 @@ use crate::io::security::Proof;
 use crate::io::transport::{Close, ConnId, Outbox, PeerAddr};
 
 const REDIAL_EVERY: Duration = Duration::from_millis(50);
+const LOG_FOREIGN_EVERY: Duration = Duration::from_secs(10);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Every node, and some earlier incarnations and applicants.
 pub(crate) const INBOUND_MAX: usize = quorate_engine::control::roster::NODES_MAX + 256;
@@ -42,6 +43,8 @@ pub(super) struct Network {
     mesh: FlatMap<NodeId, Link>,
     inbound: Vec<Inbound>,
     sent: SentCounts,
+    /// When a node of another cluster may be logged again. It redials twenty times a second.
+    log_foreign_at: Instant,
 }
 
 #[derive(Default)]
@@ -87,7 +90,14 @@ pub(super) struct Peer {
 
 impl Network {
     pub(super) fn new(outbox: Outbox) -> Self {
-        Self { outbox, links: FlatMap::new(), mesh: FlatMap::new(), inbound: Vec::new(), sent: SentCounts::default() }
+        Self {
+            outbox,
+            links: FlatMap::new(),
+            mesh: FlatMap::new(),
+            inbound: Vec::new(),
+            sent: SentCounts::default(),
+            log_foreign_at: Instant(0),
+        }
     }
 
     pub(super) fn outbox(&mut self) -> &mut Outbox {
@@ -164,7 +174,7 @@ impl Network {
             self.outbox.add_layer(conn, layer);
         }
         if let Ok(buffer) = self.outbox.buffer(conn) {
-            greeting::hello(&env.facts, Role::Control, own, CpuId(0)).encode(buffer.as_vec());
+            greeting::hello((&env.facts, &env.shared), Role::Control, own, CpuId(0)).encode(buffer.as_vec());
         }
     }
 
@@ -317,8 +327,19 @@ impl Network {
         self.peer(index).is_applicant = true;
     }
 
-    pub(super) fn reject(&mut self, conn: ConnId, (code, [theirs, ours], text): Rejection) {
-        tracing::warn!(?code, text, "connection to the consistent core refused");
+    pub(super) fn reject(&mut self, now: Instant, conn: ConnId, (code, [theirs, ours], text): Rejection) {
+        // Every node with an empty directory is rejected once, to learn the cluster's identity.
+        let is_logged = match code {
+            RejectCode::NotRegistered => false,
+            RejectCode::WrongCluster if ours != 0 => theirs != 0 && self.log_foreign_at <= now,
+            _ => true,
+        };
+        if is_logged {
+            tracing::warn!(?code, text, "connection to the consistent core refused");
+        }
+        if is_logged && code == RejectCode::WrongCluster {
+            self.log_foreign_at = now.saturating_add(LOG_FOREIGN_EVERY);
+        }
         if let Ok(buffer) = self.outbox.buffer(conn) {
             Reject { code, theirs, ours, text: &text }.encode(buffer.as_vec());
         }

@@ -136,7 +136,9 @@ impl Connections {
         if let Some(Party::Dialled { node }) = self.table.native_mut(conn).map(|native| native.party) {
             self.admission.begin_handshake(env.now, &mut self.outbox, conn, env.shared.security.dial(node));
         }
-        self.send_frame(conn, |out| greeting::hello(&env.facts, Role::Peer, env.own, env.id).encode(out));
+        self.send_frame(conn, |out| {
+            greeting::hello((&env.facts, &env.shared), Role::Peer, env.own, env.id).encode(out)
+        });
     }
 
     pub(super) fn remove(&mut self, env: &Env, conn: ConnId) -> Option<Conn> {

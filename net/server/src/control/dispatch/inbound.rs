@@ -21,7 +21,7 @@ impl Control {
         let is_open = read(&mut reader, bytes, |frame| {
             let frame = frame.map_err(|error| (RejectCode::Malformed, [0; 2], error.to_string()));
             frame.and_then(|frame| self.handle_inbound_frame(index, conn, frame.body)).unwrap_or_else(|rejection| {
-                self.net.reject(conn, rejection);
+                self.net.reject(self.env.now, conn, rejection);
                 Next::Close
             })
         });
@@ -54,10 +54,16 @@ impl Control {
                 Ok(Next::Continue)
             }
             (Body::Hello(hello), None) => {
-                greeting::rejection(&env.facts, self.membership.members(), &hello, ListenerKind::Control)
-                    .or_else(|| greeting::check_certificate(net.outbox(), conn, &hello))
-                    .or_else(|| self.upgrade.take_rejection(hello.node))
-                    .map_or(Ok(()), Err)?;
+                self.membership.check_identity(env, net, core, &hello);
+                greeting::rejection(
+                    (&env.facts, &env.shared),
+                    self.membership.members(),
+                    &hello,
+                    ListenerKind::Control,
+                )
+                .or_else(|| greeting::check_certificate(net.outbox(), conn, &hello))
+                .or_else(|| self.upgrade.take_rejection(hello.node))
+                .map_or(Ok(()), Err)?;
                 // It would register, and so become a member, without having applied.
                 if !self.membership.members().contains(hello.node) && net.challenge(env, index) {
                     check_refused(env, net, core, &hello);

@@ -1,8 +1,8 @@
 //! Handles messages from core nodes, this node's own core included.
 
-use quorate_client::wire::{Body, Stage};
+use quorate_client::wire::{Body, RejectCode, Stage};
 use quorate_engine::control::core::CoreInput;
-use quorate_engine::control::founding::Founding;
+use quorate_engine::control::founding::{ClusterIdentity, Founding};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_engine::router::GroupNews;
@@ -46,6 +46,7 @@ impl Control {
         match body {
             Body::Welcome(welcome) if greeting::is_expected(&env.facts, &welcome, node) => {
                 net.handle_welcome(node);
+                self.membership.record_welcome(env, node);
                 if let Some(store) = core.store_info(env) {
                     net.send(conn, &ToCore::Store(store));
                 }
@@ -65,6 +66,15 @@ impl Control {
             // A running member stays: one misconfigured daemon must not stop the nodes that hold the data.
             Body::Reject(reject) if greeting::is_build_rejected(&reject) && self.registration.replica().is_none() => {
                 env.shared.fail(FailureKind::Rejected, reject.text);
+            }
+            Body::Reject(reject)
+                if reject.code == RejectCode::WrongCluster
+                    && let Some(identity) = ClusterIdentity::from_bits(reject.ours) =>
+            {
+                self.membership.handle_identity(env, core, node, identity);
+            }
+            Body::Reject(reject) if reject.code == RejectCode::NotRegistered => {
+                tracing::debug!(node = node.0, text = reject.text, "a core node is not ready for connections");
             }
             Body::Reject(reject) => {
                 let will_retry = env.shared.security.record_rejection(node, reject.code);
@@ -194,17 +204,22 @@ impl Control {
 
     /// Adopts a newer directory, and passes it on to the nodes that are connected here.
     pub(super) fn handle_directory(&mut self, cluster: ClusterMap) {
-        if self.membership.record_directory(&self.env, cluster.clone()) {
+        let is_newer = self.membership.record_directory(&self.env, cluster.clone());
+        if is_newer || self.membership.gains_identity(&cluster.founding) {
             self.advance_founding(cluster.founding);
-            if let Some(cluster) = self.membership.cluster() {
-                self.net.publish_to_current_builds(&FromCore::Directory(Box::new(cluster)));
-            }
+            self.publish_directory();
         }
     }
 
-    /// Adopts and saves the identity of a core. Returns whether it is new.
+    pub(super) fn publish_directory(&mut self) {
+        if let Some(cluster) = self.membership.cluster() {
+            self.net.publish_to_current_builds(&FromCore::Directory(Box::new(cluster)));
+        }
+    }
+
+    /// Adopts and saves the founding of a core. Returns whether it is new.
     pub(super) fn advance_founding(&mut self, founding: Founding) -> bool {
-        let is_new = self.membership.advance(founding);
+        let is_new = self.membership.advance(&self.env, founding);
         if is_new {
             self.registration.save_founding(&self.env, self.membership.founding());
         }

@@ -64,10 +64,16 @@ impl Control {
     /// Publishes the core's identity, feature version and users, which nodes must know before they act on its decisions.
     fn publish_state(&mut self) {
         self.core.suspend_if_store_failed(&self.env, &mut self.net);
-        let founding = self.core.voter().filter(|core| !core.is_resting()).map(|core| Founding::of(core.era()));
+        let founding =
+            self.core.voter().filter(|core| !core.is_resting()).map(|core| Founding::of(core.era(), core.state()));
+        let is_identity_new = founding.as_ref().is_some_and(|own| self.membership.gains_identity(own));
         if founding.is_some_and(|own| self.advance_founding(own)) {
             let count = self.net.peers().len();
             (0..count).for_each(|index| check_peer(&self.env, &mut self.net, &self.core, index));
+            // A core node with an empty store learns the identity from nothing else.
+            if is_identity_new {
+                self.publish_directory();
+            }
         }
         if self.upgrade.publish(&self.env, &mut self.net, &self.core) {
             self.registration.check_machines(&self.env);
@@ -77,7 +83,7 @@ impl Control {
             self.core.voter().filter(|core| core.directory_version() > self.membership.directory_version())
             && let Some(directory) = core.directory()
         {
-            let founding = Founding::of(core.era());
+            let founding = Founding::of(core.era(), core.state());
             self.handle_directory(ClusterMap { origin: founding.clone(), founding, directory });
         }
         let Self { env, net, core, users, .. } = self;

@@ -56,7 +56,7 @@ impl Reminders {
             net.outbox().add_layer(conn, layer);
         }
         if let Ok(buffer) = net.outbox().buffer(conn) {
-            greeting::hello(&env.facts, Role::Control, own, CpuId(0)).encode(buffer.as_vec());
+            greeting::hello((&env.facts, &env.shared), Role::Control, own, CpuId(0)).encode(buffer.as_vec());
         }
         net.send(conn, &ToCore::Directory(Box::new(cluster)));
     }

@@ -158,7 +158,7 @@ fn an_era_begins_in_one_piece() {
     store.set_usage(Use::Join);
     let Image::State(state) = image(&[birth(), entry(30)]) else { panic!("it begins with the birth") };
     let stores = [(NodeId(1), store.number())].into();
-    let era = Era { number: 2, stores, start: Some((*state).clone()), restored_from: Vec::new() };
+    let era = Era { number: 2, stores, start: Some((*state).clone()), restored_from: Vec::new(), identity: None };
     let pledge = Pledge { to: 5, since: 0 };
     store.set_pledge(pledge);
     assert_eq!(store.pledge(), Some(pledge));

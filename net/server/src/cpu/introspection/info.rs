@@ -139,6 +139,9 @@ fn server_seen_from(text: &mut String, cpu: CpuView<'_>, scope: Scope) {
     line(text, format_args!("uptime_in_seconds:{uptime}"));
     line(text, format_args!("uptime_in_days:{}", uptime / 86_400));
     line(text, format_args!("quorate_cluster:{}", facts.settings.cluster().id));
+    if let Some(identity) = cpu.env.shared.identity() {
+        line(text, format_args!("quorate_cluster_identity:{identity}"));
+    }
     line(text, format_args!("quorate_node:{}", facts.node));
     let promise = match facts.settings.wal_mode() {
         None => "in the memory of a write quorum of processes",

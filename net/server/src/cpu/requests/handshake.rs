@@ -87,7 +87,7 @@ fn welcome(
         let text = format!("node {} has not been registered with the consistent core yet", env.facts.node);
         (hello.role == Role::Peer && env.own.is_none()).then_some((RejectCode::NotRegistered, [0; 2], text))
     };
-    let rejection = greeting::rejection(&env.facts, &env.members, hello, listener)
+    let rejection = greeting::rejection((&env.facts, &env.shared), &env.members, hello, listener)
         .or_else(|| greeting::check_certificate(&conns.outbox, conn, hello))
         .or_else(too_early);
     let login = rejection.map_or_else(|| permissions::log_in(env, hello), Err);
@@ -98,14 +98,16 @@ fn welcome(
         let shared = conns.outbox.is_shared(conn).then(|| env.facts.shared_address(node)).flatten();
         push_address(&mut addresses, node, &shared.unwrap_or_else(|| join(&at.host, at.native_port)));
     }
+    let identity = env.shared.identity().filter(|_| hello.role == Role::Client);
     conns.send_frame(conn, |out| {
-        greeting::welcome(&env.facts, env.own, env.id, AddressList::new(&addresses)).encode(out)
+        greeting::welcome(&env.facts, env.own, env.id, AddressList::new(&addresses)).with_identity(identity).encode(out)
     });
     Some(())
 }
 
 fn reject(env: &Env, conns: &mut Connections, conn: ConnId, (code, [theirs, ours], text): Rejection) {
-    if env.own.is_none() && is_usual_at_start(code) {
+    // The dialler logs it if a node stays without the identity.
+    if is_usual_at_start(code) && (env.own.is_none() || code == RejectCode::NotRegistered) {
         tracing::debug!(cpu = env.id.0, ?code, text, "connection refused while starting");
     } else {
         tracing::warn!(cpu = env.id.0, ?code, text, "connection refused");

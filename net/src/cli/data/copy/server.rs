@@ -112,6 +112,12 @@ impl Server {
     /// Checks that the replies so far came from the same data as at the last check. Call it between a read and acting on it.
     pub(super) fn confirm(&mut self) -> Result<(), Fault> {
         let (infos, side, is_cluster) = (self.read_infos()?, self.address.side, self.is_redis_cluster());
+        let [found, own] = [&infos, &self.infos].map(|infos| infos[0].field("quorate_cluster_identity"));
+        if own.is_some() && found != own {
+            let text = format!("the address of the {side} no longer leads to its cluster; check it, and copy again");
+            // A node that starts with an empty directory learns the identity in a moment.
+            return Err(if found.is_some() { Fault::Fatal(text) } else { Fault::Transient(text) });
+        }
         if is_cluster && infos.iter().any(Info::is_replica) {
             return Err(Fault::Transient(format!(
                 "a master of the {side} has become a replica; wait for the failover"

@@ -109,6 +109,7 @@ fn request(own: &Settings, application: &Application) -> Vec<u8> {
     // The settings are placeholders that pass the decoder's checks. No cluster has this id, so older releases reject it.
     let hello = Hello {
         cluster: "?",
+        identity: None,
         role: Role::Control,
         node,
         incarnation: Incarnation(0),
