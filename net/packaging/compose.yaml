@@ -1,5 +1,6 @@
 # Three nodes. Set CLUSTER_SECRET and CLIENT_PASSWORD, then: docker compose -f net/packaging/compose.yaml up --wait
-# To add a node, copy node3 and its volume.
+# To add a node, copy node3 and its volume, and leave the list after --join as it is. node1 founds the cluster only when all three
+# nodes of that list have none.
 name: quorate
 
 x-node: &node
@@ -24,17 +25,17 @@ services:
   node1:
     <<: *node
     build: {context: ../.., dockerfile: net/packaging/Containerfile}
-    command: [start, --advertise, node1]
+    command: [start, --advertise, node1, --join, "node1:7600,node2:7600,node3:7600"]
     volumes: ["node1:/var/lib/quorate"]
     # For standalone clients. Cluster clients must resolve the nodes' names, so run them in this network.
     ports: ["127.0.0.1:7400:7400"]
   node2:
     <<: *node
-    command: [start, --advertise, node2, --join, "node1:7600"]
+    command: [start, --advertise, node2, --join, "node1:7600,node2:7600,node3:7600"]
     volumes: ["node2:/var/lib/quorate"]
   node3:
     <<: *node
-    command: [start, --advertise, node3, --join, "node1:7600,node2:7600"]
+    command: [start, --advertise, node3, --join, "node1:7600,node2:7600,node3:7600"]
     volumes: ["node3:/var/lib/quorate"]
 
 volumes:

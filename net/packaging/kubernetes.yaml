@@ -63,14 +63,13 @@ spec:
           command:
             - sh
             - -c
+            # quorate-0 founds the cluster only when all three pods after --join have none.
             # --insecure lets the probes reach the admin listener. The password and the secret still apply.
             - |
               domain=quorate-nodes.$NAMESPACE.svc
-              [ "$POD" = "$FOUNDER" ] || set -- --join quorate-0.$domain:7600,quorate-1.$domain:7600,quorate-2.$domain:7600
-              exec quorate start --advertise $POD.$domain --admin 0.0.0.0:7700 --insecure "$@"
+              exec quorate start --advertise $POD.$domain --admin 0.0.0.0:7700 --insecure \
+                --join quorate-0.$domain:7600,quorate-1.$domain:7600,quorate-2.$domain:7600
           env:
-            # Empty this once the cluster exists, so that a lost volume cannot found a second one.
-            - {name: FOUNDER, value: quorate-0}
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: QUORATE_NODE__CPUS, value: auto}

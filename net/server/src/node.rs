@@ -241,9 +241,14 @@ impl Node {
         birth: Birth,
         on_loaded: Box<dyn FnOnce(&Self) + '_>,
     ) -> Result<Self, StartError> {
+        let has_seeds = settings.seeds().next().is_some();
         let settings = control::resolve_settings(settings)?;
         scheduler::reserve(&settings.node().cpus);
-        let birth = if settings.has_joined() && birth == Birth::Create { Birth::Join } else { birth };
+        let birth = match birth {
+            Birth::Create | Birth::Join if has_seeds && Self::is_new_founder(&settings) => Birth::Create,
+            Birth::Create if has_seeds || settings.has_joined() => Birth::Join,
+            _ => birth,
+        };
         Self::check_founding(&settings)?;
         let facts = Arc::new(Facts::new(settings, clock::now())?.with_machines(machines));
         let dir = WalDir::new(&facts);
@@ -280,6 +285,15 @@ impl Node {
             return Err(error);
         }
         Ok(node)
+    }
+
+    /// Whether a node with these resolved settings runs alone and has no cluster yet, so that it creates one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_new_founder(settings: &Settings) -> bool {
+        settings.is_bare()
+            && !control::store_path(settings).exists()
+            && !matches!(RecordFile::of(settings).load(), Ok(Some(_)))
     }
 
     /// Fails if the node has been stopped for founding a second cluster.

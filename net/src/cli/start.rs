@@ -7,7 +7,7 @@ use nix::unistd::getpid;
 use quorate_engine::control::directory::Location;
 use quorate_engine::machine::custom::Machines;
 use quorate_server::config::Settings;
-use quorate_server::control::{RecordFile, resolve_settings, store_path};
+use quorate_server::control::resolve_settings;
 use quorate_server::node::{Birth, Handle, Node};
 use sd_notify::NotifyState;
 use tracing_subscriber::EnvFilter;
@@ -54,7 +54,6 @@ pub(super) fn run_with(machines: Machines, arguments: &Arguments) -> Result<Exit
     // Joining and loading may take long, and leave nothing that a stop would have to save.
     let interruptible = Interruptible::begin().map_err(|error| Failure::new(Exit::Failed, error))?;
     let settings = resolve_settings(settings).map_err(|error| Failure::new(Exit::Failed, error))?;
-    let is_new = || !store_path(&settings).exists() && !matches!(RecordFile::of(&settings).load(), Ok(Some(_)));
     let notes = render_notes(settings.notes(), Paint::of(Stream::Error));
     if !notes.is_empty() {
         eprint!("{notes}");
@@ -72,7 +71,7 @@ pub(super) fn run_with(machines: Machines, arguments: &Arguments) -> Result<Exit
     let birth = match (arguments.create, arguments.restore) {
         (true, _) => Birth::Create,
         (false, true) => Birth::Restore,
-        (false, false) if settings.is_bare() && is_new() => Birth::Create,
+        (false, false) if Node::is_new_founder(&settings) => Birth::Create,
         (false, false) => Birth::Join,
     };
     let node = Node::builder(settings.clone()).machines(machines).start_then(birth, |node| {

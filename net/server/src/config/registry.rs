@@ -149,7 +149,8 @@ pub(super) static CLUSTER_JOIN: Key = named(
     ("cluster", "join"),
     Kind::Patterns { len_max: 16 },
     Fallback::Absent("the node lists its peers, or runs alone"),
-    "peer addresses (HOST:PORT) of members through which this node joins; it gets its id and the cluster's settings there",
+    "peer addresses (HOST:PORT) of members through which this node joins; it gets its id and the cluster's settings there; if all \
+     nodes of the list have it and no cluster, the first founds one",
 );
 
 pub(super) static EVICTION_KEYS: Key = named(

@@ -26,7 +26,7 @@ use super::security::Protection;
 use super::table_map::TableMap;
 use super::types::{CpuPlan, DatabaseAddress, Door, Durability, Endpoint, Io, Poll, Secret, SinkMode};
 use super::value::Value;
-use super::{Entries, lookup, registry};
+use super::{Config, Entries, Entry, lookup, registry};
 
 pub use super::note::Note;
 
@@ -471,6 +471,16 @@ impl Settings {
         let assigned =
             [(KeyId::NodeId, Value::Count(node.0.into())), (KeyId::DataDir, Value::Path(self.node.data_dir.clone()))];
         Ok(shared.under(&self.entries, assigned).build()?)
+    }
+
+    /// Returns the settings with which this node founds a cluster instead of joining one, if they allow a bare start.
+    pub(crate) fn without_seeds(&self) -> Option<Self> {
+        let mut config = Config { entries: self.entries.clone(), ..Config::default() };
+        config.entries.remove(&registry::CLUSTER_JOIN.path());
+        let data_dir = Entry { value: Some(Value::Path(self.node.data_dir.clone())), origin: Origin::Default };
+        config.entries.entry(Key::of(KeyId::DataDir).path()).or_insert(data_dir);
+        config.default_to_single_node();
+        config.build().ok().filter(Self::is_bare)
     }
 
     /// Returns the host name, or the address behind NAT, that was configured for a listener.

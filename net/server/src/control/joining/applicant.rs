@@ -1,8 +1,12 @@
-//! Gets a starting node its id and settings: from its record, or else from a member named in `cluster.join`. Blocks.
+//! Gets a starting node its id and settings: from its record, or else from a member named in `cluster.join`. If no node of that
+//! list has a cluster, the first of them founds one: see `founders`. Blocks.
 
 mod call;
+mod founders;
 
+use std::convert::Infallible;
 use std::io;
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,6 +24,7 @@ use crate::io::random::random_id;
 use crate::io::security::Security;
 use crate::io::security::keyring::KeyringError;
 use call::{Accepted, Failure, call};
+use founders::Founders;
 
 /// How long a node tries to join for the first time, so that it may start before the member that it names.
 const JOIN_WITHIN: Duration = Duration::from_secs(60);
@@ -62,28 +67,43 @@ pub fn resolve_settings(own: Settings) -> Result<Settings, JoinError> {
     let applicant = Applicant { own: &own, file: RecordFile::of(&own) };
     let (content, has_seeds) =
         (applicant.file.read().map_err(|error| applicant.unusable(error))?, own.seeds().next().is_some());
+    let founders = Founders::of(&own);
+    let has_founded = match &content {
+        Some(Content::Member(record)) => !record.has_joined,
+        Some(Content::Applicant { .. }) => false,
+        None => store_path(&own).exists(),
+    };
+    if let Some(founder) = founders.as_ref().filter(|_| has_founded).and_then(Founders::founder_settings) {
+        return Ok(founder);
+    }
     Ok(match content {
         Some(Content::Member(record)) if record.has_joined || has_seeds => applicant.rejoin(*record)?,
-        Some(Content::Applicant { token }) if has_seeds => applicant.join(Some(token))?,
-        None if has_seeds => applicant.join(None)?,
+        Some(Content::Applicant { token }) if has_seeds => applicant.join(Some(token), None)?,
+        None if has_seeds => applicant.join(None, founders.as_ref())?,
         _ => own,
     })
 }
 
 impl Applicant<'_> {
-    fn join(&self, token: Option<u64>) -> Result<Settings, Cause> {
+    /// `founders` is `None` if this node is not one of them, or has heard of a cluster before.
+    fn join(&self, token: Option<u64>, founders: Option<&Founders<'_>>) -> Result<Settings, Cause> {
         if store_path(self.own).exists() {
             return Err(Cause::OtherCluster(store_path(self.own)));
         }
         let (node, deadline) =
             (self.own.configured_id().or(Security::certified_id(self.own)?), Instant::now() + JOIN_WITHIN);
         // Nothing is written and no id is used up before the settings are known to fit.
-        let Accepted { settings, .. } = self.call_until(deadline, node, Step::Inquire)?;
+        let inquire = || self.call_until(deadline, node, Step::Inquire, || founders?.try_found());
+        let settings = match founders.map_or_else(inquire, |founders| founders.answer_during(inquire))? {
+            ControlFlow::Continue(Accepted { settings, .. }) => settings,
+            ControlFlow::Break(founder) => return Ok(founder),
+        };
         self.own.check_joining(&settings)?;
         self.own.inherit(node.unwrap_or(NodeId(u16::MAX)), &settings)?;
         let token = token.map_or_else(random_id, Ok).map_err(|error| self.unusable(error))?;
         self.file.write(&Content::Applicant { token }).map_err(|error| self.unusable(error))?;
-        let Accepted { node, settings, cluster } = self.call_until(deadline, node, Step::Join(token))?;
+        let ControlFlow::Continue(Accepted { node, settings, cluster }) =
+            self.call_until(deadline, node, Step::Join(token), || None::<Infallible>)?;
         let node = node.expect("`call` checks that a join is answered with an id");
         self.own.check_joining(&settings)?;
         tracing::info!(node = node.0, "joined the cluster");
@@ -96,9 +116,12 @@ impl Applicant<'_> {
             return Err(Cause::OtherNode { path: self.file.path().to_owned(), found: node, expected });
         }
         let is_namesake = |answer: &Accepted| answer.settings.cluster_id() == settings.cluster_id();
-        match self.call_until(Instant::now(), Some(node), Step::Inquire) {
+        let answer = self.call_until(Instant::now(), Some(node), Step::Inquire, || None::<Infallible>);
+        match answer.map(|ControlFlow::Continue(answer)| answer) {
             Ok(answer) if is_namesake(&answer) && cluster.accepts(&answer.cluster) => {
+                let identity = cluster.founding.identity().or(answer.cluster.founding.identity());
                 cluster = std::cmp::max_by_key(cluster, answer.cluster, |it| it.directory.version);
+                cluster.founding = cluster.founding.or_identity(identity);
             }
             // It may have founded a second cluster after losing its disk. It stops when this node reaches it.
             Ok(answer) if has_joined && is_namesake(&answer) => {
@@ -119,17 +142,25 @@ impl Applicant<'_> {
         }
     }
 
-    /// Asks each seed at least once, and returns the first acceptance.
-    fn call_until(&self, deadline: Instant, node: Option<NodeId>, step: Step) -> Result<Accepted, Cause> {
+    /// Asks each seed at least once, and returns the first acceptance. After a round without one, `instead` may end the wait.
+    fn call_until<T>(
+        &self,
+        deadline: Instant,
+        node: Option<NodeId>,
+        step: Step,
+        instead: impl Fn() -> Option<T>,
+    ) -> Result<ControlFlow<T, Accepted>, Cause> {
         let security = Arc::new(Security::new(self.own).for_node(node));
         security.load()?;
         security.keyring().open(self.own)?;
         let application = Application { step, node, address: location_of(self.own).peer };
         let mut last = Cause::OtherCluster(self.file.path().to_owned());
         for round in 0.. {
-            for seed in self.own.seeds() {
+            // A list may name this node too.
+            let is_only_seed = self.own.seeds().count() == 1;
+            for seed in self.own.seeds().filter(|seed| is_only_seed || seed.to_string() != application.address) {
                 let why = match call(self.own, &security, &seed, &application) {
-                    Ok(accepted) => return Ok(accepted),
+                    Ok(accepted) => return Ok(ControlFlow::Continue(accepted)),
                     Err(Failure::Final(why)) => return Err(Cause::Refused { seed, why }),
                     Err(Failure::Transient(why)) => why,
                 };
@@ -138,7 +169,9 @@ impl Applicant<'_> {
                     tracing::warn!("{last}; retrying");
                 }
             }
-            if Instant::now() >= deadline {
+            if let Some(outcome) = instead() {
+                return Ok(ControlFlow::Break(outcome));
+            } else if Instant::now() >= deadline {
                 break;
             }
             std::thread::sleep(RETRY_AFTER);
