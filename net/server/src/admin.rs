@@ -7,6 +7,8 @@
 //!   GET /servingz ─┘                    └─ a census: each CPU says once in its turn how its groups are
 //! ```
 //!
+//! `quorate stop` polls `/stopz` for the outcome of `NODE.STOP`.
+//!
 //! The server has its own thread and runtime, and no CPU waits for it. A CPU that does not answer in time is left out
 //! of the result, and `/healthz` names it.
 //!
@@ -43,6 +45,7 @@ use self::console::Console;
 use crate::context::Shared;
 use crate::context::census::Census;
 use crate::context::facts::Facts;
+use crate::context::stop::StopCommand;
 use crate::web::connection::{self, Handler, Request, Response, Stream, content, method_refusal, plain};
 use crate::web::{self, Acceptor, LocalBoxFuture, Service, tls};
 
@@ -138,6 +141,7 @@ impl Handler for NodeView {
             "/healthz" => Box::pin(healthz(self)),
             "/readyz" => Box::pin(readyz(self)),
             "/servingz" => Box::pin(servingz(self)),
+            "/stopz" => Box::pin(async move { stopz(self) }),
             "/console/overview.json" => Box::pin(console::poll(&self.console)),
             path if let Some(file) = console::file(path) => Box::pin(ready(file)),
             path => return Box::pin(ready(not_found(path))),
@@ -180,6 +184,22 @@ async fn readyz(node: &NodeView) -> Response {
 async fn servingz(node: &NodeView) -> Response {
     let census = node.census().await;
     verdict(serving::obstacles(&node.facts, &node.shared, &census))
+}
+
+/// Says how far the node is with `NODE.STOP`. `quorate stop` reads the text.
+fn stopz(NodeView { facts, shared, .. }: &NodeView) -> Response {
+    // The command is loaded first: a failure of the save is recorded before the node has finished.
+    let state = match (shared.stop.command(), shared.termination.failure()) {
+        (_, Some(failure)) => format!("failed: {failure}"),
+        (StopCommand::Disabled | StopCommand::Enabled, None) => "running".to_owned(),
+        (StopCommand::Received, None) => "stopping".to_owned(),
+        (StopCommand::Finished | StopCommand::Reported, None) => {
+            // The response is written before this thread next looks whether it should end.
+            shared.stop.set_command(StopCommand::Reported);
+            "saved".to_owned()
+        }
+    };
+    plain(StatusCode::OK, &format!("node {} {state}", facts.node))
 }
 
 /// Responds with success, or with one failure reason per line.

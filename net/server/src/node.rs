@@ -76,9 +76,8 @@ pub use pending::{Pending, Reply};
 
 /// How long a stop waits for the sink to close its file. That thread has the lowest priority.
 const SINK_FILE_GRACE: Duration = Duration::from_secs(10);
-/// How long the admin listener stays open after a failed save, so that `quorate stop` can read the failure from
-/// `/healthz`. That may take a second to answer.
-const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(3);
+/// How long the admin listener waits after `NODE.STOP` for `quorate stop` to read the outcome.
+const OUTCOME_SHOWN_FOR: Duration = Duration::from_secs(3);
 
 /// Why a node did not start.
 #[derive(Debug, Error)]
@@ -464,7 +463,7 @@ impl Node {
         let retries = match self.shared.stop.command() {
             StopCommand::Disabled => false,
             StopCommand::Enabled => !has_failed && !is_handed_over,
-            StopCommand::Received => !has_failed,
+            StopCommand::Received | StopCommand::Finished | StopCommand::Reported => !has_failed,
         };
         self.shut_down(if retries { OnFailure::Retry } else { OnFailure::GiveUp });
     }
@@ -493,14 +492,15 @@ impl Node {
         // read until it is closed or repaired. The save comes first, in case the process is killed meanwhile.
         let is_file = self.facts.settings.sink().is_some_and(|sink| matches!(sink.database, DatabaseAddress::Redb(_)));
         let grace = if is_file { SINK_FILE_GRACE } else { STOP_GRACE };
-        if let Some(thread) = self.sink.filter(|thread| has_ended(thread, grace)) {
+        if let Some(thread) = self.sink.filter(|thread| wait_for(grace, || thread.is_finished())) {
             let _ = thread.join();
         }
         self.threads.into_iter().for_each(CpuThread::join);
-        if self.shared.stop.command() == StopCommand::Received && self.shared.termination.failure().is_some() {
-            std::thread::sleep(FAILURE_SHOWN_FOR);
+        if self.shared.stop.command() == StopCommand::Received {
+            self.shared.stop.set_command(StopCommand::Finished);
+            wait_for(OUTCOME_SHOWN_FOR, || self.shared.stop.command() == StopCommand::Reported);
         }
-        // Last: `quorate stop` takes the end of this listener for the end of the save.
+        // Last: `quorate stop` waits for the end of this listener.
         if let Some(admin) = self.admin {
             admin.stop();
         }
@@ -513,13 +513,13 @@ fn listen_exclusively(binder: &Binder, address: SocketAddr, key: &'static str) -
     binder.bind(listen).map_err(|source| StartError::Listen { address: address.to_string(), key, source })
 }
 
-/// Waits up to `grace` for a thread to finish, and returns whether it did.
-fn has_ended(thread: &JoinHandle<()>, grace: Duration) -> bool {
+/// Waits up to `grace` for a condition, and returns whether it holds.
+fn wait_for(grace: Duration, holds: impl Fn() -> bool) -> bool {
     let deadline = clock::now().saturating_add(grace);
-    while !thread.is_finished() && clock::now() < deadline {
+    while !holds() && clock::now() < deadline {
         std::thread::sleep(Duration::from_millis(5));
     }
-    thread.is_finished()
+    holds()
 }
 
 /// Returns what the node has saved of its cluster, unless that is of another one, or it creates a new one now.

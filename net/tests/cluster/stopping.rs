@@ -322,6 +322,22 @@ fn a_stop_that_cannot_finish_the_log_fails() {
 }
 
 #[test]
+fn a_stop_fails_if_the_node_is_killed_before_it_has_saved() {
+    for command in [&["stop"][..], &["stop", "--cluster"]] {
+        let cluster = Cluster::start(&Shape::one().partitions(2));
+        ask(&cluster, 1, "SET k v");
+        fs::write(saved(&cluster, 1), "in the way").unwrap();
+        let (code, error) = std::thread::scope(|scope| {
+            let stop = scope.spawn(|| verb(&cluster, command, 1));
+            wait_for_log(&cluster, 1, "cannot save the data");
+            cluster.node(1).signal(Signal::SIGKILL);
+            stop.join().unwrap()
+        });
+        assert!(code == 1 && error.contains("node 1 has ended without reporting that it saved"), "{code}: {error}");
+    }
+}
+
+#[test]
 fn no_node_is_stopped_if_one_would_not_save() {
     let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(2));
     terminate(&mut cluster, &[3]);

@@ -48,6 +48,10 @@ pub(crate) enum StopCommand {
     Disabled,
     Enabled,
     Received,
+    /// The node has saved its data or failed to, and waits for `quorate stop` to ask which.
+    Finished,
+    /// It has told a caller that it has saved its data.
+    Reported,
 }
 
 impl Stop {

@@ -64,6 +64,7 @@ pub(super) fn save(
         );
         std::thread::sleep(RETRY_EVERY);
     }
+    shared.termination.record_unsaved(format!("cannot save the data in {path}: a thread has panicked"));
 }
 
 /// `None` if a CPU has panicked outside its event loop.

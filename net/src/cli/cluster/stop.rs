@@ -17,7 +17,9 @@ use crate::client::Security;
 
 const POLL_EVERY: Duration = Duration::from_millis(50);
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-const HEALTH_BYTES_MAX: u64 = 16 << 10;
+const RESPONSE_BYTES_MAX: u64 = 16 << 10;
+/// The state of a node whose admin listener lacks `/stopz`.
+const NO_REPORT: &str = "unknown";
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Arguments {
@@ -41,9 +43,14 @@ struct Ready {
 
 /// How the wait for a node has ended.
 enum Outcome {
+    /// The node has reported that its data is saved.
     Stopped,
     /// The node has reported this failure.
     Failed(String),
+    /// It has ended without a report.
+    Vanished,
+    /// It has ended, and is of a release that makes no report.
+    Unconfirmed,
     TimedOut,
 }
 
@@ -76,7 +83,7 @@ pub(in crate::cli) fn run(Arguments { cluster, timeout, endpoint }: &Arguments) 
         // A node shows its failure only briefly, so all are watched at once.
         let mut waits = Vec::new();
         for ((node, address, admin), asked) in stopping.iter().zip(asked) {
-            let watch = |admin| scope.spawn(move || wait_until_closed(admin, (address, security), is_late));
+            let watch = |admin| scope.spawn(move || watch_node(*node, admin, (address, security), is_late));
             waits.push((node, asked.map(|_| admin.map(watch))));
         }
         for (node, wait) in waits {
@@ -86,6 +93,13 @@ pub(in crate::cli) fn run(Arguments { cluster, timeout, endpoint }: &Arguments) 
                     exit = Exit::Failed;
                     unknown.push(format!("node {node} has not stopped cleanly: {}", escaped(&why)));
                 }
+                Ok(Some(Outcome::Vanished)) => {
+                    exit = Exit::Failed;
+                    unknown.push(format!("node {node} has ended without reporting that it saved its data; see its log"));
+                }
+                Ok(Some(Outcome::Unconfirmed)) => unknown.push(format!(
+                    "node {node} has ended, but its release does not report whether it saved its data; see its log"
+                )),
                 Ok(Some(Outcome::TimedOut)) => {
                     unknown.push(format!("node {node} has not finished saving after {timeout} s; see its log"));
                 }
@@ -109,33 +123,45 @@ fn check(address: &str, endpoint: &Door, (cluster, node): (&str, u16)) -> Result
     Ok(Ready { node, asker, admin })
 }
 
-/// Waits until a node closes its admin listener, and polls it for a failure meanwhile. `login` holds the node's RESP
-/// address, because the certificate of the admin listener names that host.
-fn wait_until_closed(admin: SocketAddr, login: (&str, &Security), is_late: impl Fn() -> bool) -> Outcome {
-    let mut failure = None;
+/// Polls a node for its outcome, and then waits until it closes its admin listener. `login` holds the node's RESP address,
+/// because the certificate of the admin listener names that host.
+fn watch_node(node: u16, admin: SocketAddr, login: (&str, &Security), is_late: impl Fn() -> bool) -> Outcome {
+    let mut reported = None;
     loop {
         match connect(admin) {
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
-                return failure.map_or(Outcome::Stopped, Outcome::Failed);
-            }
-            Ok(socket) if failure.is_none() => failure = ask_failure(socket, login),
-            Ok(_) | Err(_) => {}
+            // A killed process closes its port too.
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => return reported.unwrap_or(Outcome::Vanished),
+            Ok(socket) => match ask_state(node, socket, login).as_deref() {
+                // Another process has taken its place.
+                Some("running") => return reported.unwrap_or(Outcome::Vanished),
+                Some("saved") => reported = reported.or(Some(Outcome::Stopped)),
+                Some(state) if let Some(why) = state.strip_prefix("failed: ") => {
+                    reported = reported.or_else(|| Some(Outcome::Failed(why.to_owned())));
+                }
+                Some(NO_REPORT) => reported = reported.or(Some(Outcome::Unconfirmed)),
+                Some(_) | None => {}
+            },
+            Err(_) => {}
         }
         if is_late() {
-            return failure.map_or(Outcome::TimedOut, Outcome::Failed);
+            return reported.filter(|outcome| !matches!(outcome, Outcome::Unconfirmed)).unwrap_or(Outcome::TimedOut);
         }
         std::thread::sleep(POLL_EVERY);
     }
 }
 
-/// Returns the failure that `/healthz` reports, if any.
-fn ask_failure(socket: TcpStream, (address, security): (&str, &Security)) -> Option<String> {
+/// Returns what `/stopz` says about `node`.
+fn ask_state(node: u16, socket: TcpStream, (address, security): (&str, &Security)) -> Option<String> {
     socket.set_read_timeout(Some(ANSWER_WITHIN)).ok()?;
     let (mut stream, mut response) = (Stream::open(socket, address, security).ok()?, Vec::new());
-    stream.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").ok()?;
+    stream.write_all(b"GET /stopz HTTP/1.0\r\n\r\n").ok()?;
     // The connection may end abruptly after the response.
-    let _ = stream.take(HEALTH_BYTES_MAX).read_to_end(&mut response);
-    Some(String::from_utf8_lossy(&response).split_once("the node has stopped serving: ")?.1.trim().to_owned())
+    let _ = stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response);
+    let response = String::from_utf8_lossy(&response);
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    let is_unknown_path = head.split(' ').nth(1) == Some("404");
+    let state = if is_unknown_path { NO_REPORT } else { body.trim().strip_prefix(&format!("node {node} "))? };
+    Some(state.to_owned())
 }
 
 fn connect(address: SocketAddr) -> io::Result<TcpStream> {
