@@ -88,7 +88,7 @@ fn the_listener_looks_like_one_redis_master_and_the_base_port_does_not() {
         let hello = ask(client, "HELLO 3");
         ["version", "mode", "role"].map(|name| text(hello.field(name).unwrap()))
     };
-    assert_eq!(identity(&mut client), ["7.2.0", "standalone", "master"]);
+    assert_eq!(identity(&mut client), ["7.4.0", "standalone", "master"]);
     assert_eq!(identity(&mut cluster.connect(1)), ["7.4.0", "cluster", "master"]);
     assert!(ask(&mut cluster.connect(1), "SENTINEL MASTERS").error().contains("listen.standalone"));
 }

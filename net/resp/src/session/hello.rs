@@ -116,7 +116,7 @@ fn write_greeting(session: &Session, view: &dyn ServerView, out: &mut Reply<'_>)
     out.text("server");
     out.text("redis");
     out.text("version");
-    out.text(view.redis_version());
+    out.text(REDIS_VERSION);
     out.text("proto");
     out.integer(session.record.protocol.number());
     out.text("id");

@@ -21,12 +21,6 @@ pub trait ServerView {
     /// The mode that this listener reports: `cluster` on a per-CPU port, otherwise `standalone`.
     fn mode(&self) -> &'static str;
 
-    /// The version of Redis that this listener reports.
-    #[doc(hidden)]
-    fn redis_version(&self) -> &'static str {
-        super::REDIS_VERSION
-    }
-
     /// The role of this node and what replicates from it.
     fn role(&self) -> RoleReport;
 

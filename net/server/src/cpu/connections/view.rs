@@ -5,8 +5,7 @@ use std::sync::atomic::Ordering;
 use quorate_engine::machine::database::Database;
 use quorate_resp::error_counts::ErrorCounts;
 use quorate_resp::session::{
-    AclLogEntry, AclLogRecord, ClientRecord, ConfigError, Password, Pause, REDIS_VERSION, RoleReport, ServerView,
-    Settings,
+    AclLogEntry, AclLogRecord, ClientRecord, ConfigError, Password, Pause, RoleReport, ServerView, Settings,
 };
 
 use super::scope::Scope;
@@ -19,9 +18,6 @@ use crate::io::clock;
 
 /// What `CONFIG GET` shows in place of the password.
 pub(crate) const HIDDEN: &str = "(hidden)";
-
-/// The last version of Redis without field expiry, which libraries would try otherwise.
-const STANDALONE_VERSION: &str = "7.2.0";
 
 /// A session's access to the node while it handles a request.
 pub(crate) struct SessionView<'a> {
@@ -59,10 +55,6 @@ impl ServerView for SessionView<'_> {
 
     fn mode(&self) -> &'static str {
         if self.is_standalone { "standalone" } else { "cluster" }
-    }
-
-    fn redis_version(&self) -> &'static str {
-        if self.is_standalone { STANDALONE_VERSION } else { REDIS_VERSION }
     }
 
     fn role(&self) -> RoleReport {

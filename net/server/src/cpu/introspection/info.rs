@@ -7,7 +7,7 @@ use quorate_engine::GroupState;
 use quorate_engine::machine::stats::KeyStats;
 use quorate_engine::wal::Mode;
 use quorate_resp::Args;
-use quorate_resp::session::ServerView as _;
+use quorate_resp::session::{REDIS_VERSION, ServerView as _};
 
 use super::{CpuView, databases};
 use crate::context::exchange::CoreRole;
@@ -124,10 +124,15 @@ fn server(text: &mut String, cpu: CpuView<'_>) {
     server_seen_from(text, cpu, Scope::Cluster);
 }
 
+/// The last version of Redis without field expiry, which libraries would try otherwise. `HELLO` reports [`REDIS_VERSION`] on every
+/// listener, because the cache of redis-py requires it there.
+const STANDALONE_VERSION: &str = "7.2.0";
+
 fn server_seen_from(text: &mut String, cpu: CpuView<'_>, scope: Scope) {
     let (facts, view) = (&cpu.env.facts, SessionView::new(cpu.env, cpu.peers).seen_from(scope));
     let uptime = clock::now().since(facts.started).as_secs();
-    line(text, format_args!("redis_version:{}", view.redis_version()));
+    let redis_version = if scope == Scope::Standalone { STANDALONE_VERSION } else { REDIS_VERSION };
+    line(text, format_args!("redis_version:{redis_version}"));
     line(text, format_args!("quorate_version:{VERSION}"));
     line(text, format_args!("quorate_commit:{COMMIT}"));
     line(text, format_args!("redis_mode:{}", view.mode()));
