@@ -100,8 +100,8 @@ pub use shard::{sink, versions};
 pub mod serving {
     pub use crate::shard::{
         Arrival, BrokenChains, Chain, Changed, Code, Failed, Frequencies, Host, Intact, Invalidation, Joined, KeyRules,
-        LARGE_REQUEST_BYTES_MAX, NO_DATABASE, Order, Position, Published, REQUEST_BYTES_MAX, Response, Shard, SinkMode,
-        Source, Tracker, Unwritable, incarnation_names, is_panic,
+        LARGE_REQUEST_BYTES_MAX, NO_DATABASE, Order, OwnWrite, Position, Published, REQUEST_BYTES_MAX, Response, Shard,
+        SinkMode, Source, Tracker, Unwritable, incarnation_names, is_panic,
     };
 }
 

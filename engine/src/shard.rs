@@ -79,7 +79,7 @@ pub use ordering::{Arrival, Joined, Order};
 #[cfg(feature = "testing")]
 pub(crate) use relay::relay_version;
 pub use response::{Code, Failed, Position, Response};
-pub use tracking::{Invalidation, Tracker};
+pub use tracking::{Invalidation, OwnWrite, Tracker};
 pub use unwritable::Unwritable;
 
 /// The groups of one CPU and their requests in flight. `O` is the host's name for a requester.

@@ -12,6 +12,9 @@
 //! If this node may miss changes to a group, it invalidates all tracked keys of that group. This happens when
 //! entries were trimmed, the leader is unreachable, or the replica is receiving a snapshot.
 //!
+//! A client's own write cannot wait for the log: clients read their cache as soon as they have the reply. So the keys that it
+//! may have changed are invalidated ahead of that reply; see [`Tracker::record_own_write`].
+//!
 //! The keys that a script reads are known only with its answer. Until then the changes of its whole slot are kept.
 //!
 //! # Time and units
@@ -24,12 +27,12 @@
 //! all keys. A script that has missed more than [`WATCHED_CHANGES_MAX`] changes has its keys invalidated at once.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Changed;
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
 use crate::base::planted;
-use crate::base::slots::slot_of;
+use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::Instant;
 
 /// Memory limit of one CPU's tracking table.
@@ -43,6 +46,8 @@ const CACHED_WITHIN: Duration = Duration::from_millis(5);
 const QUEUED_MAX: usize = 64 << 10;
 /// Maximum number of changes kept for the scripts of one slot.
 const WATCHED_CHANGES_MAX: usize = 256;
+/// Maximum number of own changes remembered for a `BCAST` client. The log invalidates older ones a second time.
+const ANNOUNCED_MAX: usize = 64;
 
 /// The tracked keys and pending invalidations of one CPU. `C` names a connection.
 #[derive(Debug)]
@@ -50,16 +55,52 @@ pub struct Tracker<C> {
     /// The readers of each key, including reads in flight. Indexed by slot, since bulk changes affect whole slots.
     slots: BTreeMap<Slot, Keys<C>>,
     bytes: usize,
-    /// Clients in `BCAST` mode, with their prefixes.
-    broadcasts: Vec<(C, Vec<Vec<u8>>)>,
+    broadcasts: Vec<Broadcast<C>>,
     /// Invalidations to send, in order.
     due: BTreeMap<C, Vec<Invalidation>>,
     /// Invalidations delayed until the client has cached the reply.
     delayed: VecDeque<(Instant, C, Invalidation)>,
+    /// How many invalidations of each key are due or delayed for a reader, which still caches the key.
+    unsent: BTreeMap<C, BTreeMap<Vec<u8>, u32>>,
     /// The slots with scripts in flight.
     watches: BTreeMap<Slot, Watch<C>>,
     /// Orders the scripts and the changes of all watches.
     clock: u64,
+}
+
+/// A client in `BCAST` mode.
+#[derive(Debug)]
+struct Broadcast<C> {
+    conn: C,
+    prefixes: Vec<Vec<u8>>,
+    /// Its own changes that it was told of with their replies, until the log reports them.
+    announced: VecDeque<((GroupId, EntryId), Vec<u8>)>,
+}
+
+impl<C> Broadcast<C> {
+    fn covers(&self, key: Option<&[u8]>) -> bool {
+        key.is_none_or(|key| self.prefixes.iter().any(|prefix| key.starts_with(prefix)))
+    }
+
+    /// Returns whether the client was told of a change already, and forgets that.
+    fn take_announced(&mut self, changed: &Changed<'_>) -> bool {
+        let position =
+            self.announced.iter().position(|(at, key)| *at == changed.at && changed.key == Some(key.as_slice()));
+        position.and_then(|position| self.announced.remove(position)).is_some()
+    }
+}
+
+/// What a client's own request may have changed.
+#[derive(Clone, Copy, Debug)]
+pub struct OwnWrite<'a> {
+    /// The slots concerned.
+    pub slots: SlotRange,
+    /// `None`: perhaps all keys of these slots.
+    pub key: Option<&'a [u8]>,
+    /// Its committed entry, if that is known, and the reply has no value from before it.
+    pub at: Option<(GroupId, EntryId)>,
+    /// Whether all earlier replies are written, so that its invalidations leave at once. Otherwise they wait with its reply.
+    pub is_next: bool,
 }
 
 /// The changes of a slot since its oldest script in flight was sent.
@@ -95,6 +136,13 @@ struct Reader<C> {
     changed: Option<(GroupId, EntryId)>,
 }
 
+impl<C> Reader<C> {
+    /// Returns by when the client will have cached its last reply, unless that is past.
+    fn uncached_until(&self, now: Instant) -> Option<Instant> {
+        Some(self.read_at.saturating_add(CACHED_WITHIN)).filter(|until| now < *until)
+    }
+}
+
 /// A message that has a client drop what it has cached.
 #[derive(Debug)]
 pub struct Invalidation {
@@ -115,22 +163,25 @@ impl Invalidation {
 
 impl<C> Default for Tracker<C> {
     fn default() -> Self {
-        let (slots, bytes, broadcasts, due, delayed, watches, clock) = Default::default();
-        Self { slots, bytes, broadcasts, due, delayed, watches, clock }
+        let (slots, bytes, broadcasts, due, delayed, unsent, watches, clock) = Default::default();
+        Self { slots, bytes, broadcasts, due, delayed, unsent, watches, clock }
     }
 }
 
 impl<C: Copy + Ord> Tracker<C> {
     /// Sets or clears a connection's `BCAST` prefixes.
     pub fn set_prefixes(&mut self, conn: C, prefixes: Option<Vec<Vec<u8>>>) {
-        self.broadcasts.retain(|(other, _)| *other != conn);
-        self.broadcasts.extend(prefixes.map(|prefixes| (conn, prefixes)));
+        self.broadcasts.retain(|broadcast| broadcast.conn != conn);
+        self.broadcasts.extend(prefixes.map(|prefixes| Broadcast { conn, prefixes, announced: VecDeque::new() }));
     }
 
     /// Ends tracking for a connection.
     pub fn forget(&mut self, conn: C) {
         self.set_prefixes(conn, None);
         self.due.remove(&conn);
+        if self.unsent.remove(&conn).is_some() {
+            self.delayed.retain(|(_, other, _)| *other != conn);
+        }
         self.watches.retain(|_, watch| {
             watch.scripts.retain(|_, other| *other != conn);
             !watch.scripts.is_empty()
@@ -191,7 +242,7 @@ impl<C: Copy + Ord> Tracker<C> {
             && let Some(evicted) = self.slots.values().flat_map(Keys::keys).next().cloned()
         {
             for reader in self.take(&evicted) {
-                self.due.entry(reader.conn).or_default().push(Invalidation::of(&evicted, None));
+                self.queue(reader.conn, &evicted, None, None);
             }
         }
         let mut readers = self.take(key);
@@ -215,11 +266,36 @@ impl<C: Copy + Ord> Tracker<C> {
             if is_followed && changed.is_none() {
                 return;
             }
-            let mut readers = self.take(key);
-            readers.retain(|reader| reader.conn != conn);
-            self.put(key, readers);
+            self.remove_reader(key, conn);
         }
-        self.delayed.push_back((now.saturating_add(CACHED_WITHIN), conn, Invalidation::of(key, changed)));
+        self.queue(conn, key, changed, Some(now.saturating_add(CACHED_WITHIN)));
+    }
+
+    /// Adds the invalidations that must precede the reply to a client's own write.
+    ///
+    /// A key that was read within [`CACHED_WITHIN`] is invalidated again after that time.
+    pub fn record_own_write(&mut self, now: Instant, conn: C, write: &OwnWrite<'_>, out: &mut Vec<Invalidation>) {
+        if let Some(broadcast) = self.broadcasts.iter_mut().find(|broadcast| broadcast.conn == conn) {
+            if !broadcast.covers(write.key) {
+                return;
+            } else if let Some((at, key)) = write.at.zip(write.key).filter(|_| write.is_next) {
+                broadcast.announced.truncate(ANNOUNCED_MAX - 1);
+                broadcast.announced.push_front((at, key.to_vec()));
+            }
+            out.push(Invalidation { key: write.key.map(<[u8]>::to_vec), at: write.at, after: 0 });
+        } else if let Some(key) = write.key {
+            out.extend(self.drop_own_copy(now, conn, key, write).then(|| Invalidation::of(key, write.at)));
+        } else {
+            let tracked = self.slots.range(write.slots.first..=write.slots.last).flat_map(|(_, keys)| keys);
+            let read = tracked.filter(|(_, readers)| readers.iter().any(|reader| reader.conn == conn));
+            let unsent = self.unsent.get(&conn).into_iter().flat_map(BTreeMap::keys);
+            let unsent = unsent.filter(|key| write.slots.contains(slot_of(key)));
+            let keys: BTreeSet<Vec<u8>> = read.map(|(key, _)| key).chain(unsent).cloned().collect();
+            // The slots may be those of several groups, whose indexes do not compare.
+            for key in keys {
+                self.record_own_write(now, conn, &OwnWrite { key: Some(&key), at: None, ..*write }, out);
+            }
+        }
     }
 
     /// Queues the invalidations for a change. `is_exempt`: the connection has made it, and wants none for its own writes.
@@ -250,15 +326,15 @@ impl<C: Copy + Ord> Tracker<C> {
                 watch.dropped = (oldest.time, watch.dropped.1.max(oldest.at.1.index));
             }
         }
-        for (conn, prefixes) in &self.broadcasts {
-            let is_covered = changed.key.is_none_or(|key| prefixes.iter().any(|prefix| key.starts_with(prefix)));
-            if is_covered && !is_exempt(*conn) {
-                let queue = self.due.entry(*conn).or_default();
+        for broadcast in &mut self.broadcasts {
+            let conn = broadcast.conn;
+            if broadcast.covers(changed.key) && !is_exempt(conn) && !broadcast.take_announced(changed) {
+                let queue = self.due.entry(conn).or_default();
                 let key = changed.key.filter(|_| queue.len() < QUEUED_MAX).map(<[u8]>::to_vec);
                 if key.is_none() {
                     queue.clear();
                 }
-                queue.push(Invalidation { key, at: Some(changed.at), after: reads_end(*conn) });
+                queue.push(Invalidation { key, at: Some(changed.at), after: reads_end(conn) });
             }
         }
     }
@@ -269,13 +345,17 @@ impl<C: Copy + Ord> Tracker<C> {
         while let Some((_, conn, invalidation)) = self.delayed.pop_front_if(|(at, ..)| *at <= now) {
             self.due.entry(conn).or_default().push(invalidation);
         }
-        let mut due = Vec::new();
+        let mut due: Vec<(C, Vec<Invalidation>)> = Vec::new();
         self.due.retain(|conn, queue| {
-            let Some(next) = next_reply(*conn) else { return false };
+            let Some(next) = next_reply(*conn) else {
+                self.unsent.remove(conn);
+                return false;
+            };
             let len = queue.partition_point(|invalidation| invalidation.after <= next);
             due.extend((len > 0).then(|| (*conn, queue.drain(..len).collect())));
             !queue.is_empty()
         });
+        due.iter().for_each(|(conn, sent)| self.record_sent(*conn, sent));
         due
     }
 
@@ -301,16 +381,60 @@ impl<C: Copy + Ord> Tracker<C> {
                 reader.changed = Some(at);
             }
             if !is_reading || reader.seen.take().is_some() {
-                let (due_at, invalidation) =
-                    (reader.read_at.saturating_add(CACHED_WITHIN), Invalidation::of(key, Some(at)));
-                if due_at <= now {
-                    self.due.entry(reader.conn).or_default().push(invalidation);
-                } else {
-                    self.delayed.push_back((due_at, reader.conn, invalidation));
-                }
+                self.queue(reader.conn, key, Some(at), reader.uncached_until(now));
             }
             is_reading
         });
+        self.put(key, readers);
+    }
+
+    /// Returns whether a client may cache a value of `key` from before its own write.
+    fn drop_own_copy(&mut self, now: Instant, conn: C, key: &[u8], write: &OwnWrite<'_>) -> bool {
+        let is_unsent = self.unsent.get(&conn).is_some_and(|keys| keys.contains_key(key));
+        let Some(reader) = self.find(key, conn) else { return is_unsent };
+        let is_old = reader.seen.is_some_and(|seen| write.at.is_none_or(|(_, id)| seen < id.index));
+        if !write.is_next {
+            // The earlier replies may include reads of the key. They may also block, so the log invalidates it as usual.
+            return is_unsent || is_old || reader.in_flight > 0;
+        } else if !is_old {
+            return is_unsent;
+        }
+        reader.seen = None;
+        let (repeat_at, is_reading) = (reader.uncached_until(now), reader.in_flight > 0);
+        if !is_reading {
+            self.remove_reader(key, conn);
+        }
+        if repeat_at.is_some() {
+            self.queue(conn, key, write.at, repeat_at);
+        }
+        true
+    }
+
+    /// Queues the invalidation of a reader's key, to be sent at once unless it is `delayed_until` some time.
+    fn queue(&mut self, conn: C, key: &[u8], at: Option<(GroupId, EntryId)>, delayed_until: Option<Instant>) {
+        *self.unsent.entry(conn).or_default().entry(key.to_vec()).or_default() += 1;
+        match delayed_until {
+            Some(due_at) => self.delayed.push_back((due_at, conn, Invalidation::of(key, at))),
+            None => self.due.entry(conn).or_default().push(Invalidation::of(key, at)),
+        }
+    }
+
+    fn record_sent(&mut self, conn: C, sent: &[Invalidation]) {
+        let Some(unsent) = self.unsent.get_mut(&conn) else { return };
+        for key in sent.iter().filter_map(|invalidation| invalidation.key.as_ref()) {
+            match unsent.get_mut(key) {
+                Some(count) if *count > 1 => *count -= 1,
+                Some(_) | None => _ = unsent.remove(key),
+            }
+        }
+        if unsent.is_empty() {
+            self.unsent.remove(&conn);
+        }
+    }
+
+    fn remove_reader(&mut self, key: &[u8], conn: C) {
+        let mut readers = self.take(key);
+        readers.retain(|reader| reader.conn != conn);
         self.put(key, readers);
     }
 
@@ -344,17 +468,79 @@ fn bytes_of<C>(key: &[u8], readers: &[Reader<C>]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::slots::SlotRange;
+
+    const LATER: Instant = Instant(1_000_000_000);
+
+    fn change(key: &str, index: u64) -> Changed<'_> {
+        let (slot, id) = (slot_of(key.as_bytes()), EntryId { epoch: Epoch(1), index: LogIndex(index) });
+        Changed {
+            slots: SlotRange { first: slot, last: slot },
+            key: Some(key.as_bytes()),
+            at: (GroupId(0), id),
+            event: "",
+        }
+    }
+
+    /// Returns a tracker whose client 1 has read `k` at entry 1 and time 0.
+    fn with_reader() -> Tracker<u8> {
+        let mut tracker = Tracker::default();
+        tracker.begin_read(1, b"k", |_| true);
+        tracker.end_read(Instant(0), (1, b"k"), Some(LogIndex(1)), true);
+        tracker
+    }
+
+    fn own(&Changed { slots, key, at, .. }: &Changed<'static>) -> OwnWrite<'static> {
+        OwnWrite { slots, key, at: Some(at), is_next: true }
+    }
+
+    fn count_before_reply(tracker: &mut Tracker<u8>, now: Instant, write: &OwnWrite<'_>) -> usize {
+        let mut out = Vec::new();
+        tracker.record_own_write(now, 1, write, &mut out);
+        out.len()
+    }
+
+    fn count_from_log(tracker: &mut Tracker<u8>, changed: &Changed<'_>) -> usize {
+        tracker.record_change(LATER, changed, |_| false, |_| 0);
+        let count = tracker.take_due(LATER, |_| Some(0)).iter().map(|(_, due)| due.len()).sum();
+        assert!(tracker.unsent.is_empty());
+        count
+    }
+
+    #[test]
+    fn an_own_write_is_invalidated_with_its_reply_and_again_only_if_that_may_be_lost() {
+        let changed = change("k", 2);
+        for (now, is_next, repeats) in [(LATER, true, 0), (Instant(1), true, 1), (LATER, false, 1)] {
+            let mut tracker = with_reader();
+            assert_eq!(count_before_reply(&mut tracker, now, &own(&change("unread", 2))), 0);
+            assert_eq!(count_before_reply(&mut tracker, now, &OwnWrite { is_next, ..own(&changed) }), 1);
+            assert_eq!(count_from_log(&mut tracker, &changed), repeats);
+        }
+    }
+
+    #[test]
+    fn an_own_write_does_not_wait_for_a_delayed_invalidation() {
+        for key in [Some(&b"k"[..]), None] {
+            let mut tracker = with_reader();
+            tracker.record_change(Instant(1), &change("k", 2), |_| false, |_| 0);
+            assert_eq!(count_before_reply(&mut tracker, Instant(2), &OwnWrite { key, ..own(&change("k", 3)) }), 1);
+        }
+    }
+
+    #[test]
+    fn a_broadcast_client_is_told_of_its_own_write_once() {
+        let mut tracker = Tracker::default();
+        tracker.set_prefixes(1, Some(vec![b"k".to_vec()]));
+        assert_eq!(count_before_reply(&mut tracker, LATER, &own(&change("other", 2))), 0);
+        assert_eq!(count_before_reply(&mut tracker, LATER, &own(&change("k", 3))), 1);
+        assert_eq!([3, 4].map(|index| count_from_log(&mut tracker, &change("k", index))), [0, 1]);
+    }
 
     /// Returns the keys that are invalidated if `changed` are reported, from entry 1 on, before the answer of a script.
     fn invalidated(changed: &[&str], seen: u64) -> Vec<Vec<u8>> {
         let (mut tracker, slot, keys) = (Tracker::default(), slot_of(b"t"), [b"{t}a".to_vec(), b"{t}b".to_vec()]);
         let since = tracker.watch_slot(1, slot);
         for (index, key) in (1..).zip(changed) {
-            let (slots, id) =
-                (SlotRange { first: slot, last: slot }, EntryId { epoch: Epoch(1), index: LogIndex(index) });
-            let changed = Changed { slots, key: Some(key.as_bytes()), at: (GroupId(0), id), event: "" };
-            tracker.record_change(Instant(0), &changed, |_| false, |_| 0);
+            tracker.record_change(Instant(0), &change(key, index), |_| false, |_| 0);
         }
         keys.iter().for_each(|key| tracker.begin_read(1, key, |_| true));
         tracker.replay_changes(1, (slot, since), (GroupId(0), LogIndex(seen)), &keys);

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::servers::{cluster, ports};
+use crate::servers::{cluster, ports, standalone_cluster, standalone_ports};
 use crate::{needs, tools};
 
 /// Returns the interpreter named by `QUORATE_PYTHON`, or reports what is missing.
@@ -39,6 +39,15 @@ fn the_cluster_client_works_through_splits_moves_and_merges() {
     let cluster = cluster();
     let finished = tools::run_script(&python, "redis_py_rebalancing.py", &[], &ports(&cluster)[..1]);
     assert!(finished.code == Some(0) && finished.output.ends_with("no error\n"), "{finished:?}");
+}
+
+#[test]
+fn a_client_with_a_cache_reads_its_own_writes() {
+    let Some(python) = python() else { return };
+    let cluster = standalone_cluster();
+    let all = [ports(&cluster), standalone_ports(&cluster)].concat();
+    let finished = tools::run_script(&python, "redis_py_cache.py", &[], &all);
+    assert!(finished.code == Some(0) && finished.output == "200 200 200 200\n".repeat(all.len()), "{finished:?}");
 }
 
 /// So that a script that checks nothing does not pass.

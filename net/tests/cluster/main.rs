@@ -39,6 +39,7 @@ mod hostile_bytes;
 mod identity;
 mod ingest;
 mod joining;
+mod key_events;
 mod large_bitmaps;
 mod large_database;
 mod large_replies;

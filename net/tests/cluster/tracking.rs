@@ -1,5 +1,7 @@
 //! Client-side caching: `CLIENT TRACKING` and its invalidations.
 
+mod own_writes;
+
 use super::daemons::{Cluster, Shape, until};
 use super::operator::wait_for_reply;
 use super::resp::{Reply, Resp};
@@ -186,9 +188,9 @@ fn a_blocked_client_gets_invalidations(cluster: &Cluster) {
 /// The first cached field is older than the second.
 fn a_second_read_does_not_cancel_the_invalidation_of_the_first(cluster: &Cluster) {
     for node in [1, 2] {
-        let mut tracker = tracker(cluster, node, &[]);
-        assert!(matches!(tracker.ask(&["HSET", "h", "a", "0", "b", "0"]), Reply::Int(_)));
+        assert!(matches!(cluster.connect(node).ask(&["HSET", "h", "a", "0", "b", "0"]), Reply::Int(_)));
         for goal in 1..50 {
+            let mut tracker = tracker(cluster, node, &[]);
             let before = Reply::bulk((goal - 1).to_string());
             assert_eq!(tracker.ask(&["HGET", "h", "a"]), before);
             tracker.send(&["HSET", "h", "a", &goal.to_string()]);

@@ -7,9 +7,11 @@ pub(super) mod destination;
 pub(super) mod fan_out;
 pub(super) mod feeds;
 pub(super) mod gaps;
+mod masters;
 mod pubsub;
 mod scripts;
 pub(super) mod streams;
+pub(super) mod writes;
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -153,11 +155,8 @@ impl Subscriptions {
             for batch in
                 due.chunk_by(|one, next| one.key.is_some() && next.key.is_some() && (!has_meta || one.at == next.at))
             {
-                let at = batch[0].at.filter(|_| has_meta && batch[0].key.is_some());
-                conns.push(conn, Protocol::V3, |out| {
-                    at.into_iter().for_each(|(group, id)| Meta::At(Position::new(table, group, id)).write(out));
-                    write_invalidations(batch, database, out);
-                });
+                let position = batch[0].at.filter(|_| has_meta).map(|(group, id)| Position::new(table, group, id));
+                conns.push(conn, Protocol::V3, |out| write_invalidations(batch, position, database, out));
             }
         }
     }
@@ -194,7 +193,15 @@ fn in_every_database(prefix: &[u8]) -> Vec<Vec<u8>> {
 }
 
 /// Writes the invalidations of some keys, or one of all keys. A connection with a database gets its own names for them.
-fn write_invalidations(batch: &[Invalidation], database: Option<Database>, out: &mut Encoder<'_, Vec<u8>>) {
+fn write_invalidations(
+    batch: &[Invalidation],
+    position: Option<Position>,
+    database: Option<Database>,
+    out: &mut Encoder<'_, Vec<u8>>,
+) {
+    if let Some(position) = position.filter(|_| batch[0].key.is_some()) {
+        Meta::At(position).write(out);
+    }
     out.push(2);
     out.text("invalidate");
     if batch[0].key.is_none() {

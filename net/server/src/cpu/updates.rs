@@ -26,6 +26,9 @@ impl Cpu {
         let mut groups: Vec<GroupId> = mail.groups.keys().copied().collect();
         for (group, update) in mail.groups {
             let retired = shard.update_route(front.env.now, group, update);
+            if front.env.owns(group) {
+                front.subscriptions.channels.masters.record_update(shard.table(), group, &retired);
+            }
             front.review_change_feeds(shard, retired.into_iter().chain([group]));
         }
         if let Some(policy) = mail.quorum_policy {

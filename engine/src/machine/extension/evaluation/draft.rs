@@ -313,7 +313,7 @@ impl Draft {
             return Evaluated { reply, progress: Some(Box::new(run.progress)), ..run.result };
         }
         if let Some(keys) = &run.progress.read_keys {
-            reply = Report::encode(!run.result.writes.is_empty(), keys.iter().map(Key::as_bytes), &reply);
+            reply = Report::encode(&run.result.writes, keys.iter().map(Key::as_bytes), &reply);
         }
         if !fits || reply.len() > scope.limits.answer_bytes {
             run.abort(REPLY_TOO_LONG);

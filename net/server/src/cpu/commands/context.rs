@@ -235,8 +235,12 @@ impl<'a> Context<'a> {
 
     /// Subscribes to the channels that are named by `prefix` and each argument.
     pub(crate) fn subscribe(&mut self, kind: Kind, prefix: &[u8], args: Args<'_>) -> Served {
-        let Front { env, conns, subscriptions, .. } = &mut *self.front;
-        Ok(subscriptions.channels.subscribe(env, (conns, self.conn), (kind, prefix), args)?)
+        let Front { env, conns, peers, subscriptions, .. } = &mut *self.front;
+        let subscribed = subscriptions.channels.subscribe(env, (conns, self.conn), (kind, prefix), args);
+        if conns.resp(self.conn).is_some_and(|resp| resp.scope == Scope::Shard && resp.has_key_events()) {
+            subscriptions.channels.masters.add_subscriber((env, peers), self.shard.table(), self.conn);
+        }
+        Ok(subscribed?)
     }
 
     pub(crate) fn unsubscribe(&mut self, kind: Kind, args: Args<'_>) {

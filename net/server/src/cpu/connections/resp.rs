@@ -40,7 +40,7 @@ use quorate_resp::{Limits, Protocol};
 
 use super::backlog::Backlog;
 use crate::access::User;
-use crate::context::pubsub::Kind;
+use crate::context::pubsub::{Kind, is_about_keys};
 use crate::context::stage::Stage;
 use crate::cpu::origin::Origin;
 use corks::Cork;
@@ -166,6 +166,11 @@ impl Resp {
     #[inline]
     pub(crate) fn has_sliced(&self) -> bool {
         self.sliced_len > 0
+    }
+
+    /// Whether it has subscribed to key events.
+    pub(crate) fn has_key_events(&self) -> bool {
+        self.subscriptions.iter().any(|(_, name)| is_about_keys(name))
     }
 
     pub(crate) fn has_ended(&self) -> bool {

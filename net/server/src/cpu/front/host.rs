@@ -417,7 +417,10 @@ impl Front {
     #[inline]
     fn deliver_part(&mut self, conn: ConnId, sequence: u64, part: u32, response: &Response<'_>) {
         let is_tracking = self.conns.resp(conn).is_some_and(|resp| resp.is_tracking);
-        let reported = is_tracking.then(|| self.subscriptions.end_script(&mut self.conns, (conn, sequence), response));
+        let reported = is_tracking.then(|| {
+            self.subscriptions.end_write(&self.env, &mut self.conns, (conn, sequence, part), response);
+            self.subscriptions.end_script(&mut self.conns, (conn, sequence), response)
+        });
         let response = reported.as_ref().and_then(Option::as_ref).unwrap_or(response);
         let bytes_max = self.conns.budget.reply_bytes_max();
         self.conns.ended_watches.on_response(conn, sequence);

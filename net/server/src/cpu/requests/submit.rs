@@ -16,6 +16,7 @@ use crate::cpu::connections::resp::gates::Stall;
 use crate::cpu::connections::resp::tasks::{NotStarted, Planned, Submission, Unsent};
 use crate::cpu::front::Front;
 use crate::cpu::origin::{Origin, Shard};
+use crate::cpu::subscriptions::writes;
 use crate::io::transport::ConnId;
 
 /// A slice has at least this many parts, so most requests are never divided.
@@ -144,7 +145,11 @@ fn submit_range(
 ) {
     let (first, mut envelope) = (request.first(), Vec::new());
     for part in parts.filter_map(|part| u32::try_from(part).ok()) {
-        let task = front.conns.table.client(conn).task(shard.table(), request, part, &mut envelope);
+        let resp = front.conns.table.client(conn);
+        let task = resp.task(shard.table(), request, part, &mut envelope);
+        if resp.is_tracking {
+            writes::begin_write(&front.env, resp, (sequence, part), &task);
+        }
         if request.tracks_script() {
             front.subscriptions.begin_script(&mut front.conns, (conn, sequence), (first.slot, &first.command));
         } else if request.tracks_reads() {
@@ -165,6 +170,9 @@ fn block(
 ) -> Result<(), NotStarted> {
     let (resp, mut envelopes) = (front.conns.table.client(conn), Vec::new());
     let (sequence, tasks) = resp.start_blocking(front.env.now, shard.table(), request, &mut envelopes)?;
+    if resp.is_tracking {
+        tasks.iter().for_each(|task| writes::begin_write(&front.env, resp, (sequence, 0), task));
+    }
     if request.tracks_reads() {
         front.subscriptions.begin_reads(&mut front.conns, (conn, sequence, 0), &tasks[0].command);
     }

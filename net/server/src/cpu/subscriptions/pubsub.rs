@@ -6,7 +6,8 @@
 //! If a node cannot determine what changed, it publishes the group on `__keyevent@0__:reset`. Writes staged under a
 //! lease take effect at one entry that does not name their keys, which is published on `__keyevent@0__:released`.
 //!
-//! A standalone connection gets only the events of its databases, each under that number and without the prefix.
+//! A standalone connection gets only the events of its databases, each under that number and without the prefix. One on a
+//! per-CPU port gets those of that [master](super::masters).
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -19,9 +20,10 @@ use quorate_resp::session::Subscriptions as Tally;
 use quorate_resp::table::needs::{Need, Right};
 
 use super::gaps::ChannelSet;
+use super::masters::Masters;
 use crate::access::needs;
 use crate::context::pubsub::{Kind, SUBSCRIPTIONS_MAX, SWITCH_MASTER, Subscriptions, is_about_keys, is_about_writes};
-use crate::cpu::connections::resp::Resp;
+use crate::cpu::connections::resp::{Resp, Scope};
 use crate::cpu::connections::{Connections, clients};
 use crate::cpu::env::Env;
 use crate::io::transport::ConnId;
@@ -31,6 +33,7 @@ use crate::io::transport::ConnId;
 pub(crate) struct Channels {
     subscriptions: Subscriptions,
     has_key_events: bool,
+    pub(crate) masters: Masters,
     /// The connections that follow the messages of committed writes.
     write_followers: BTreeSet<ConnId>,
     /// Those of them that are told of gaps.
@@ -87,7 +90,7 @@ impl Channels {
     /// Brings a message of Sentinel's `+switch-master` to the standalone subscribers on this CPU.
     pub(crate) fn deliver_switch(&mut self, conns: &mut Connections, text: &str) {
         let publish = Publish { audience: Audience::Channel, channel: SWITCH_MASTER, payload: text.as_bytes() };
-        self.deliver_to(conns, &|resp: &Resp| resp.session.database().is_some(), &publish);
+        self.deliver_to(conns, &|_, resp: &Resp| resp.session.database().is_some(), &publish);
     }
 
     /// Ends all subscriptions of a connection without confirmations.
@@ -104,7 +107,7 @@ impl Channels {
         let need = needs::of_message(publish.channel);
         // Clients of other listeners may use that name among themselves.
         let is_reserved = publish.channel == SWITCH_MASTER;
-        let is_meant = |resp: &Resp| is_allowed(resp, need) && (!is_reserved || resp.session.database().is_none());
+        let is_meant = |_, resp: &Resp| is_allowed(resp, need) && (!is_reserved || resp.session.database().is_none());
         self.deliver_to(conns, &is_meant, publish);
     }
 
@@ -126,12 +129,8 @@ impl Channels {
     }
 
     /// Publishes the events about a key, or a whole group, to this CPU's subscribers.
-    pub(super) fn deliver_key_event(
-        &mut self,
-        env: &Env,
-        conns: &mut Connections,
-        &Changed { slots, key, event, at }: &Changed<'_>,
-    ) {
+    pub(super) fn deliver_key_event(&mut self, env: &Env, conns: &mut Connections, changed: &Changed<'_>) {
+        let Changed { slots, key, event, at } = *changed;
         if !self.has_key_events || event.is_empty() {
             return;
         }
@@ -144,8 +143,9 @@ impl Channels {
                 let of_key = of_key.map(|key| (channel_of("space", number, key), event.as_bytes()));
                 let of_event = selection.has_keyevent().then(|| channel_of("event", number, event.as_bytes()));
                 let of_event = of_event.map(|channel| (channel, key.unwrap_or(group.as_bytes())));
-                let is_meant = |resp: &Resp| {
+                let is_meant = |conn, resp: &Resp| {
                     resp.session.database().is_some() == database.is_some()
+                        && self.masters.reports(env.facts.node, conn, changed)
                         && is_allowed(resp, key.map(|key| Need::Key(key, Right::Read)))
                 };
                 for (channel, payload) in of_key.into_iter().chain(of_event) {
@@ -167,9 +167,9 @@ impl Channels {
     }
 
     /// Brings a message to those subscribers that are meant.
-    fn deliver_to(&mut self, conns: &mut Connections, is_meant: &impl Fn(&Resp) -> bool, publish: &Publish<'_>) {
+    fn deliver_to(&self, conns: &mut Connections, is_meant: &impl Fn(ConnId, &Resp) -> bool, publish: &Publish<'_>) {
         self.subscriptions.reach(publish.audience, publish.channel, |conn, pattern| {
-            let Some(resp) = conns.resp(conn).filter(|resp| is_meant(resp)) else { return };
+            let Some(resp) = conns.resp(conn).filter(|resp| is_meant(conn, resp)) else { return };
             conns.push(conn, resp.protocol, |out| {
                 out.push(if pattern.is_some() { 4 } else { 3 });
                 out.text(match (publish.audience, pattern) {
@@ -194,6 +194,9 @@ impl Channels {
 
     /// The subscriptions of a connection have changed.
     fn review_writes(&mut self, env: &Env, conn: ConnId, resp: &Resp) {
+        if resp.scope == Scope::Shard && !resp.has_key_events() {
+            self.masters.remove_subscriber(conn);
+        }
         if resp.subscriptions.iter().any(|(kind, name)| is_about_writes(*kind, name)) {
             self.guarded.insert(conn);
         } else {

@@ -8,13 +8,14 @@
 //! are dropped and the reply is an error. Buffered bytes also count toward a limit for the whole CPU; see `budget`.
 
 use std::cell::Cell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use quorate_engine::ids::{GroupId, LogIndex, Slot};
 use quorate_engine::router::{Effect, Session};
 use quorate_engine::serving::Response;
+use quorate_engine::slots::SlotRange;
 use quorate_resp::database::Names;
 use quorate_resp::error_codes::ErrorCodes;
 use quorate_resp::render::{QueuedReply, write_exec};
@@ -64,6 +65,22 @@ pub(crate) struct TrackedScript {
     pub(crate) declared: Vec<Vec<u8>>,
 }
 
+/// A write of a tracking client.
+#[derive(Debug, Default)]
+pub(crate) struct Written {
+    /// What each unanswered part may change.
+    pub(crate) parts: BTreeMap<u32, Vec<Target>>,
+    /// Encoded invalidations, which go ahead of the reply.
+    pub(crate) pushes: Vec<u8>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Target {
+    Key(Vec<u8>),
+    /// Any key of these slots.
+    Slots(SlotRange),
+}
+
 /// One reply.
 #[derive(Debug)]
 enum Reply {
@@ -103,6 +120,7 @@ pub(crate) struct Waiting {
     /// Whether it has a script of a tracking client, so that its answer may be a report.
     pub(crate) has_script: bool,
     pub(crate) script: Option<Box<TrackedScript>>,
+    pub(crate) written: Option<Box<Written>>,
     /// `None` if it may block or is not about data, so that its latency is not measured.
     pub(crate) started: Option<Started>,
 }
@@ -111,6 +129,9 @@ impl Waiting {
     /// Writes the reply once all answers are there.
     #[inline(always)]
     pub(crate) fn write_reply(&mut self, response: &Response<'_>, format: Format, buffer: &mut Vec<u8>) {
+        if let Some(written) = &mut self.written {
+            buffer.append(&mut written.pushes);
+        }
         if !self.is_wanted {
             return;
         } else if let Parts::Rendered(reply) = &mut self.parts {
@@ -162,6 +183,7 @@ impl Waiting {
             kept: Vec::new(),
             has_script: false,
             script: None,
+            written: None,
             started: None,
         }
     }
