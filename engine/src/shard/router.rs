@@ -31,6 +31,8 @@ mod requests;
 mod session;
 mod table;
 mod task;
+#[cfg(all(test, feature = "testing"))]
+mod tests;
 mod written;
 
 use core::time::Duration;
@@ -63,7 +65,7 @@ pub use table::{GroupNews, Route, RoutingTable};
 pub use task::{Effect, StoredTask, Task};
 
 /// How much longer than the leader a node waits before it gives up on a forwarded request.
-const EXECUTOR_GRACE: Duration = Duration::from_secs(1);
+pub const EXECUTOR_GRACE: Duration = Duration::from_secs(1);
 /// How long a leader that was replaced for failing may still answer. It knows within milliseconds, or is lost.
 const REPLACED_GRACE: Duration = Duration::from_millis(100);
 /// How soon a node that refused a request as not being the leader is tried again.
@@ -313,6 +315,10 @@ impl<O: Copy> Router<O> {
         let Some(token) = self.begin_task(now, origin, Executor::Node(leader), task) else {
             return Action::Fail(Failure::Full);
         };
+        // The time that it was parked counts, or its client might time out first and send it again.
+        if deadline.since(now) + EXECUTOR_GRACE / 4 < self.request_timeout && patience(task).is_zero() {
+            self.requests.shorten_deadline(token, deadline.max(now).saturating_add(EXECUTOR_GRACE));
+        }
         let epoch = self.table.short_epoch(task.group);
         self.requests.keep(token, (leader, epoch), task, deadline.saturating_add(patience(task)));
         Action::Forward(link, token)

@@ -10,9 +10,10 @@
 //! # Source
 //! The RESP3 specification; for RESP2 equivalents, what Redis 7.2 answers.
 
+use std::borrow::Cow;
 use std::fmt;
 
-use crate::error_codes::{ErrorCodes, Extent, redis_code};
+use crate::error_codes::{ErrorCodes, Extent, added_code, limit_code};
 use crate::error_counts;
 
 /// Where replies go: the send buffer of a connection, or a `Vec<u8>`.
@@ -128,24 +129,16 @@ impl<'a, B: ReplyBuffer + ?Sized> Encoder<'a, B> {
         self.error_bytes(&[text.as_bytes()]);
     }
 
-    /// A formatted error, without allocating: `encoder.error_args(format_args!("ERR value of {n} bytes"))`.
+    /// A formatted error: `encoder.error_args(format_args!("ERR value of {n} bytes"))`.
     pub fn error_args(&mut self, text: fmt::Arguments<'_>) {
-        if self.error_codes == Some(ErrorCodes::Redis) {
-            return self.error(&text.to_string());
-        } else if self.error_codes.is_some() {
-            error_counts::record_args(text);
-        }
-        self.out.extend_from_slice(b"-");
-        // `Line` itself never fails, and neither does any `Display` of ours: nothing to report.
-        let _ = fmt::Write::write_fmt(&mut Line(self), text);
-        self.out.extend_from_slice(b"\r\n");
+        self.error(&text.to_string());
     }
 
     /// An error whose text may hold a client's own bytes, which need not be UTF-8.
     pub fn error_bytes(&mut self, parts: &[&[u8]]) {
-        if self.error_codes == Some(ErrorCodes::Redis) {
-            let text = parts.concat();
-            if let Some(code) = redis_code(&String::from_utf8_lossy(&text), self.extent) {
+        if let Some(codes) = self.error_codes {
+            let text = if let [text] = parts { Cow::Borrowed(*text) } else { Cow::Owned(parts.concat()) };
+            if let Some(code) = added_code(&String::from_utf8_lossy(&text), codes, self.extent) {
                 return self.error_verbatim(&[code.as_bytes(), b" ", &text]);
             }
         }
@@ -159,8 +152,15 @@ impl<'a, B: ReplyBuffer + ?Sized> Encoder<'a, B> {
         self.extent = extent;
     }
 
-    /// An error that keeps its code on every connection.
-    pub(super) fn error_verbatim(&mut self, parts: &[&[u8]]) {
+    /// An error that may come from a script, whose earlier writes stand. So it gets no code that clients retry.
+    pub(super) fn error_of_script(&mut self, text: &[u8]) {
+        match self.error_codes.and_then(|_| limit_code(text)) {
+            Some(code) => self.error_verbatim(&[code.as_bytes(), b" ", text]),
+            None => self.error_verbatim(&[text]),
+        }
+    }
+
+    fn error_verbatim(&mut self, parts: &[&[u8]]) {
         if self.error_codes.is_some() {
             error_counts::record_parts(parts);
         }
@@ -338,16 +338,6 @@ impl<'a, B: ReplyBuffer + ?Sized> Encoder<'a, B> {
 impl<B: ?Sized> fmt::Debug for Encoder<'_, B> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Encoder").field("protocol", &self.protocol).finish_non_exhaustive()
-    }
-}
-
-/// Lets formatted text pass through [`Encoder::line`].
-struct Line<'e, 'a, B: ?Sized>(&'e mut Encoder<'a, B>);
-
-impl<B: ReplyBuffer + ?Sized> fmt::Write for Line<'_, '_, B> {
-    fn write_str(&mut self, text: &str) -> fmt::Result {
-        self.0.line(text.as_bytes());
-        Ok(())
     }
 }
 

@@ -6,7 +6,7 @@
 //! Scripts choose their own codes, so only the first `CODES_MAX` are listed. The total includes the others. Nothing allocates.
 
 use std::cell::RefCell;
-use std::fmt;
+use std::ops::ControlFlow;
 
 const CODES_MAX: usize = 128;
 const CODE_BYTES_MAX: usize = 31;
@@ -67,14 +67,6 @@ pub(crate) fn record_parts(parts: &[&[u8]]) {
     record(code);
 }
 
-/// Counts a formatted error.
-#[cold]
-pub(crate) fn record_args(text: fmt::Arguments<'_>) {
-    let mut code = Code::EMPTY;
-    let _ = fmt::write(&mut code, text);
-    record(code);
-}
-
 fn record(code: Code) {
     OF_THREAD.with_borrow_mut(|counts| {
         counts.total += 1;
@@ -92,30 +84,24 @@ struct Code {
 impl Code {
     const EMPTY: Self = Self { bytes: [0; CODE_BYTES_MAX], len: 0 };
 
-    /// Takes the next part of the text. Fails once it needs no more.
-    fn push(&mut self, part: &[u8]) -> fmt::Result {
+    /// Takes the next part of the text. Breaks once it needs no more.
+    fn push(&mut self, part: &[u8]) -> ControlFlow<()> {
         for &byte in part {
             match (byte, self.bytes.get_mut(usize::from(self.len))) {
-                (b' ', _) => return Err(fmt::Error),
+                (b' ', _) => return ControlFlow::Break(()),
                 (b'A'..=b'Z' | b'0'..=b'9' | b'_', Some(next)) => *next = byte,
                 _ => {
                     self.len = 0;
-                    return Err(fmt::Error);
+                    return ControlFlow::Break(());
                 }
             }
             self.len += 1;
         }
-        Ok(())
+        ControlFlow::Continue(())
     }
 
     fn as_bytes(&self) -> &[u8] {
         if self.len == 0 { b"ERR" } else { &self.bytes[..usize::from(self.len)] }
-    }
-}
-
-impl fmt::Write for Code {
-    fn write_str(&mut self, text: &str) -> fmt::Result {
-        self.push(text.as_bytes())
     }
 }
 
@@ -129,7 +115,7 @@ mod tests {
         for text in ["ERR x", "", "no code", "A:B x", "A".repeat(CODE_BYTES_MAX + 1).as_str()] {
             record_parts(&[text.as_bytes()]);
         }
-        (0..200).for_each(|number| record_args(format_args!("E{number} x")));
+        (0..200).for_each(|number| record_parts(&[format!("E{number} x").as_bytes()]));
         let mut counts = ErrorCounts::EMPTY;
         for _ in 0..2 {
             ErrorCounts::drain_thread(|new| counts.merge(new));

@@ -4,12 +4,15 @@
 
 use std::io::{self, BufRead};
 
+use quorate_resp::error_codes::untranslated;
+
 use super::Head;
 
 /// A reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
     Word(String),
+    /// Without the code that the node has put in front for Redis clients, such as `NOREPLICAS` or `LIMIT`.
     Error(String),
     Int(i64),
     Bulk(Vec<u8>),
@@ -40,7 +43,7 @@ impl Reply {
         Ok(match (kind, Head::decode(head.as_bytes()).unwrap_or_else(|| panic!("not RESP: {line:?}"))) {
             (",", _) => Self::bulk(text),
             (_, Head::Word(_)) => Self::Word(text.to_owned()),
-            (_, Head::Error(_)) => Self::Error(text.to_owned()),
+            (_, Head::Error(error)) => Self::Error(String::from_utf8_lossy(untranslated(error)).into_owned()),
             (_, Head::Int(number)) => Self::Int(number),
             (_, Head::Nil) => Self::Nil,
             (_, Head::Bulk(length)) => {

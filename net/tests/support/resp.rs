@@ -55,6 +55,14 @@ impl Resp {
         self.ask(&line.split(' ').collect::<Vec<_>>())
     }
 
+    /// Sends a request whose reply is one line, and returns that as it arrives.
+    pub(crate) fn ask_verbatim(&mut self, request: &[&str]) -> String {
+        self.send(request);
+        let mut line = String::new();
+        self.stream.read_line(&mut line).expect("a reply");
+        line
+    }
+
     /// Sends a request without waiting for its reply.
     pub(crate) fn send(&mut self, request: &[&str]) {
         let mut bytes = Vec::new();

@@ -426,9 +426,14 @@ impl<O: Copy> Requests<O> {
     pub(super) fn shorten_deadlines(&mut self, executor: Executor, group: GroupId, deadline: Instant) {
         for token in self.tokens_of(executor) {
             if self.get(token).is_some_and(|request| request.group == group) {
-                self.unordered.insert((deadline, token));
+                self.shorten_deadline(token, deadline);
             }
         }
+    }
+
+    #[cold]
+    pub(super) fn shorten_deadline(&mut self, token: Token, deadline: Instant) {
+        self.unordered.insert((deadline, token));
     }
 
     /// Returns a request whose executor has not answered in time; it stays in the table.
@@ -444,7 +449,7 @@ impl<O: Copy> Requests<O> {
         }
     }
 
-    /// Takes the remote requests that block, and those whose leader has been replaced.
+    /// Takes the remote requests that block, and those whose deadline was shortened.
     pub(super) fn take_blocking(&mut self) -> Vec<InFlight<O>> {
         core::mem::take(&mut self.unordered).into_iter().filter_map(|(_, token)| self.take(token)).collect()
     }

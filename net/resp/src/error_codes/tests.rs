@@ -25,11 +25,15 @@ fn of_the_documented_errors_only_passing_refusals_get_a_redis_code() {
     // Redis has the first two, a retry does not help with the next four, and only the native client reports the last.
     const KEPT: [&str; 7] = ["LOADING", "OOM", "DIVERGED", "FROZEN", "NOMACHINE", "LOADFAILED", "TIMEOUT"];
     for error in documented("No effect: the cluster cannot serve the request now") {
-        assert_eq!(redis_code(&error, Extent::Request).is_none(), KEPT.contains(&error.as_str()), "{error}");
+        assert_eq!(
+            added_code(&error, ErrorCodes::Redis, Extent::Request).is_none(),
+            KEPT.contains(&error.as_str()),
+            "{error}"
+        );
     }
     for heading in ["The write may have taken effect", "No effect: the request must change"] {
         for error in documented(heading) {
-            assert_eq!(redis_code(&error, Extent::Request), None, "{error}");
+            assert_eq!(added_code(&error, ErrorCodes::Redis, Extent::Request), None, "{error}");
         }
     }
 }
@@ -46,11 +50,14 @@ fn a_refusal_gets_a_redis_code_however_it_is_written() {
         ("UNKNOWN one part failed with: NOQUORUM have 1 need 2", ""),
         ("SINKUNAVAILABLE entry 1.2 is committed", ""),
         ("TRYAGAIN the leader is renewing its read lease", ""),
+        ("ERR hash exceeds maximum allowed size (64 MiB)", "LIMIT "),
+        ("ERR unknown command 'the reply is longer than that'", ""),
         ("ERR NOQUORUM is not a command", ""),
         ("", ""),
     ] {
         let (head, tail) = text.split_at(text.len().min(3));
-        for (codes, added) in [(ErrorCodes::Quorate, ""), (ErrorCodes::Redis, added)] {
+        let always = if ["NOREPLICAS ", "LIMIT "].contains(&added) { added } else { "" };
+        for (codes, added) in [(ErrorCodes::Quorate, always), (ErrorCodes::Redis, added)] {
             let reply = written(codes, |out| {
                 out.error(text);
                 out.error_args(format_args!("{head}{tail}"));

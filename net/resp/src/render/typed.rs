@@ -6,7 +6,7 @@ use quorate_engine::machine::answer::typed::{Token, Tokens};
 use super::Malformed;
 use crate::{Encoder, Protocol, ReplyBuffer};
 
-/// Writes the whole tree, or nothing. Its errors and words may come from a script, so they are not reworded and keep their codes.
+/// Writes the whole tree, or nothing. Its errors and words may come from a script, so they are not reworded.
 pub(super) fn write<B: ReplyBuffer + ?Sized>(tokens: Tokens<'_>, out: &mut Encoder<'_, B>) -> Result<(), Malformed> {
     if !tokens.is_whole() {
         return Err(Malformed);
@@ -25,7 +25,7 @@ pub(super) fn write_token<B: ReplyBuffer + ?Sized>(token: Token<'_>, out: &mut E
         Token::Plain(Answer::Int(number)) => out.integer(number),
         Token::Plain(Answer::Bulk(bytes)) => out.bulk(bytes),
         Token::Plain(Answer::Word(word)) => out.simple_bytes(word),
-        Token::Plain(Answer::Error(text)) => out.error_verbatim(&[text]),
+        Token::Plain(Answer::Error(text)) => out.error_of_script(text),
         Token::Plain(Answer::Array { count, .. }) => out.array(count as usize),
         Token::Plain(Answer::Map { count, .. }) => out.map(count as usize),
         Token::Double(text) => out.double_text(text),

@@ -430,8 +430,9 @@ pub const KEYS: &[Key] = &[
         KeyId::RequestTimeout,
         ("limits", "request_timeout"),
         Kind::Span { min: Duration::from_millis(10), max: Duration::from_secs(600) },
-        Fallback::Text("5 s"),
-        "how long a request waits for a quorum; a write then gets -UNKNOWN",
+        // A forwarded request gets a second more. Both must end before the 5 s after which redis-py sends it again.
+        Fallback::Text("3 s"),
+        "how long a request waits for a quorum; a write then gets -UNKNOWN; give clients a timeout that is 2 s longer",
     ),
     key(
         KeyId::OutputMax,

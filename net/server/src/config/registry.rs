@@ -100,7 +100,7 @@ pub(super) static CLIENTS_ERROR_CODES: Key = named(
     ("clients", "error_codes"),
     Kind::Choice { words: &["quorate", "redis"], later: &[] },
     Fallback::Text("quorate"),
-    "with redis, a refusal begins with a code that Redis clients raise or retry, followed by Quorate's own",
+    "with redis, a passing refusal begins with a code that Redis cluster clients retry, followed by Quorate's own",
 );
 
 pub(super) static CLIENTS_ID_RETENTION: Key = named(
@@ -114,7 +114,7 @@ pub(super) static LIMITS_SCRIPT_TIME: Key = named(
     ("limits", "script_time"),
     Kind::Span { min: Duration::from_millis(1), max: Duration::from_secs(300) },
     Fallback::Text("2 s"),
-    "CPU time after which a script is aborted without effect; half of limits.request_timeout applies if that is less",
+    "CPU time after which a script is aborted without effect; two thirds of limits.request_timeout apply if that is less",
 );
 
 pub(super) static REPLICATION_LAZY_FOLLOWERS: Key = named(
@@ -393,13 +393,20 @@ mod tests {
         assert_eq!(ordered(&config), Some(Value::Flag(true)));
     }
 
+    /// After 5 s redis-py sends a write again, and a refusal of that attempt would hide the first.
+    #[test]
+    fn a_forwarded_write_ends_well_before_the_default_timeout_of_redis_py() {
+        let settings = Config::from_text("a.toml", NODE).build().unwrap();
+        assert!(settings.limits().request_timeout + quorate_engine::router::EXECUTOR_GRACE <= Duration::from_secs(4));
+    }
+
     #[test]
     fn script_times_follow_the_timeouts() {
         for (limits, expected_ms) in [
             ("", [2_000, 20]),
             ("script_time = '150 ms'", [150, 150]),
-            ("script_time = '5 s'", [2_500, 200]),
-            ("script_time = '5 s'\nrequest_timeout = '2 s'", [1_000, 200]),
+            ("script_time = '5 s'", [2_000, 200]),
+            ("script_time = '5 s'\nrequest_timeout = '6 s'", [4_000, 200]),
         ] {
             let text = format!("{NODE}[replication]\nsuspicion = '1 s'\n[limits]\n{limits}\n");
             let settings = Config::from_text("a.toml", &text).build().unwrap();

@@ -207,7 +207,7 @@ impl Settings {
 
     /// A longer script would time out the writes that wait behind it.
     pub(crate) fn script_time(&self) -> Duration {
-        let max = self.limits().request_timeout / 2;
+        let max = self.limits().request_timeout * 2 / 3;
         if let Some(Value::Span(span)) = self.named(&registry::LIMITS_SCRIPT_TIME) { max.min(*span) } else { max }
     }
 

@@ -6,8 +6,8 @@ use redis::cluster::ClusterClient;
 use redis::cluster_async::ClusterConnection;
 use redis::{Cmd, FromRedisValue, RedisResult, Value, from_redis_value};
 
-const TIMEOUT: Duration = Duration::from_secs(3);
-const TRANSIENT: [&str; 6] = ["UNKNOWN", "UNAVAILABLE", "NOTLEADER", "NOQUORUM", "OVERLOAD", "LOADING"];
+const TIMEOUT: Duration = Duration::from_secs(5);
+const TRANSIENT: [&str; 6] = ["UNKNOWN", "UNAVAILABLE", "NOTLEADER", "NOREPLICAS", "OVERLOAD", "LOADING"];
 
 async fn plain(url: &str) -> RedisResult<ConnectionManager> {
     let config = ConnectionManagerConfig::new().set_response_timeout(Some(TIMEOUT));

@@ -46,9 +46,13 @@ const DIFFERENCES: &[Difference] = &[
     row("CLUSTER KEYSLOT", "-ERR This instance has cluster support disabled\r\n", LACKS_CLUSTER),
     row("SCAN -1", "-ERR invalid cursor\r\n", "Redis takes it for 2^64 - 1, which it never gives out"),
     // Limits.
-    row("SETBIT b 80000000 1", "-ERR value of 10000001 bytes is larger than the limit of ", NAMES_ITS_LIMIT),
-    row("SETRANGE r 536870912 x", "-ERR value of 536870913 bytes is larger than the limit of ", NAMES_ITS_LIMIT),
-    row("SETRANGE r 9223372036854775807 x", "-ERR value of 9223372036854775808 bytes is larger than ", NAMES_ITS_LIMIT),
+    row("SETBIT b 80000000 1", "-LIMIT ERR value of 10000001 bytes is larger than the limit of ", NAMES_ITS_LIMIT),
+    row("SETRANGE r 536870912 x", "-LIMIT ERR value of 536870913 bytes is larger than the limit of ", NAMES_ITS_LIMIT),
+    row(
+        "SETRANGE r 9223372036854775807 x",
+        "-LIMIT ERR value of 9223372036854775808 bytes is larger than ",
+        NAMES_ITS_LIMIT,
+    ),
     row("XTRIM {c}x MAXLEN ~ 1", ":1\r\n", "trimming is exact, because page boundaries differ between replicas"),
     // Decimal fractions.
     row("INCRBYFLOAT f 1e-5", "$10\r\n3000.00001\r\n", SAME_ON_EVERY_PROCESSOR),
