@@ -38,6 +38,7 @@ pub struct Descriptor {
     /// Whether the arguments are any number of items, each of which may be as long as a value.
     pub(crate) has_listed_arguments: bool,
     pub(super) fencing: Fencing,
+    pub(super) record_change: RecordChange,
     /// The feature version that added it, if that is later than its family's.
     pub(super) since: FeatureVersion,
     /// The arguments are one or more groups of this many items; 0 if they are no list.
@@ -84,6 +85,7 @@ impl Descriptor {
             is_evaluated: false,
             has_listed_arguments: false,
             fencing: Fencing::Exempt,
+            record_change: RecordChange::Never,
             since: FeatureVersion::V1,
             group_len: match keys {
                 Keys::Items => 1,
@@ -111,7 +113,8 @@ impl Descriptor {
             Keys::Name => Fencing::Optional,
             Keys::All | Keys::None => Fencing::Exempt,
         };
-        Self { right: Right::Write, access: Access::Write, fencing, growth, ..Self::read(name, keys) }
+        let record_change = if matches!(keys, Keys::Name) { RecordChange::WithDigest } else { RecordChange::Never };
+        Self { right: Right::Write, access: Access::Write, fencing, record_change, growth, ..Self::read(name, keys) }
     }
 
     /// A write that is never applied itself.
@@ -126,6 +129,7 @@ impl Descriptor {
         Self {
             access: Access::Internal,
             fencing: Fencing::Exempt,
+            record_change: RecordChange::Never,
             is_transactional: false,
             ..Self::write(INTERNAL, keys, |_| 0)
         }
@@ -134,7 +138,13 @@ impl Descriptor {
     /// An envelope that adds a rule to the commands nested in it.
     pub(super) const fn wrapper(name: &'static str, keys: Keys, is_valid: Property<bool>, run: Run) -> Self {
         let base = if let Run::Read(_) = run { Self::read(name, keys) } else { Self::write(name, keys, |_| 0) };
-        Self { fencing: Fencing::Nested, is_valid: Some(is_valid), run: Some(run), ..base }
+        Self {
+            fencing: Fencing::Nested,
+            record_change: RecordChange::Never,
+            is_valid: Some(is_valid),
+            run: Some(run),
+            ..base
+        }
     }
 }
 
@@ -240,6 +250,16 @@ pub(super) enum Fencing {
     /// The writes nested in it are checked.
     Nested,
     Exempt,
+}
+
+/// When a write counts as a change of the record under its [`Keys::Name`], which ends the watches of that name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RecordChange {
+    Never,
+    /// If it changes the digest of its family's records.
+    WithDigest,
+    /// Whenever it is executed, because no digest covers what it changes.
+    Always,
 }
 
 #[derive(Clone, Copy, Debug)]

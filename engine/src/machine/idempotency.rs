@@ -13,7 +13,7 @@ pub mod source;
 use super::answer::AnswerSink;
 use super::carried::Carried;
 use super::command::{Command, Op};
-use super::descriptor::{Descriptor, Fencing, INTERNAL, Keys};
+use super::descriptor::{Descriptor, Fencing, INTERNAL, Keys, RecordChange};
 use super::extension::evaluation;
 use super::growth::{growth_max, record_bytes};
 use super::leases::lease::At;
@@ -29,8 +29,11 @@ pub(super) const OPS: &[Op] = &[Op::Carry, Op::SessionTime, Op::RequestClose, Op
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others belong to other families")]
 pub(super) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
-    const SESSION: Descriptor =
-        Descriptor { fencing: Fencing::Exempt, ..Descriptor::write("request.session", Keys::Name, |_| 0) };
+    const SESSION: Descriptor = Descriptor {
+        fencing: Fencing::Exempt,
+        record_change: RecordChange::Never,
+        ..Descriptor::write("request.session", Keys::Name, |_| 0)
+    };
     Some(match command.op {
         Op::Carry => &const { Descriptor { name: INTERNAL, is_valid: Some(Carried::is_valid), growth, ..SESSION } },
         Op::SessionTime => &SESSION,

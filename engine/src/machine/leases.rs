@@ -6,7 +6,7 @@ pub mod staged;
 
 use super::answer::{Answer, AnswerSink};
 use super::command::{Command, Flags, Op};
-use super::descriptor::{Access, Descriptor, Fencing, INTERNAL, Keys};
+use super::descriptor::{Access, Descriptor, Fencing, INTERNAL, Keys, RecordChange};
 use super::growth::record_bytes;
 use super::keys::key::Key;
 use super::keys::kv::{Kv, Moment};
@@ -32,7 +32,9 @@ pub(super) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
         _ if command.flags == lease::GRANT_SESSION => &Descriptor { since: FeatureVersion::V5, ..GRANT },
         _ => match LeaseVerb::of(command)? {
             LeaseVerb::Grant | LeaseVerb::Stage => &GRANT,
-            LeaseVerb::KeepAlive => &Descriptor { name: "lease.keepalive", ..RELEASE },
+            LeaseVerb::KeepAlive => {
+                &Descriptor { name: "lease.keepalive", record_change: RecordChange::Never, ..RELEASE }
+            }
             LeaseVerb::Release | LeaseVerb::Discard => &RELEASE,
             LeaseVerb::Transfer => &TRANSFER,
             LeaseVerb::Protect => &PROTECT,

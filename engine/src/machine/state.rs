@@ -489,7 +489,10 @@ impl State {
             return staged::stage(&mut self.leases.staged, at, resource, command, answer);
         }
         // `Kv` refuses a read in the log.
-        match if command.op.is_write() { family_of(command).target } else { Target::Keys } {
+        let target = if command.op.is_write() { family_of(command).target } else { Target::Keys };
+        let has_records = matches!(target, Target::Module(_) | Target::Leases | Target::Hosted);
+        let records_before = has_records.then(|| watches::records_digest(self));
+        match target {
             Target::Keys | Target::Listing => {
                 for message in logged_messages(command) {
                     Publication::push(&mut self.publications, at.id.index, message.into());
@@ -524,6 +527,9 @@ impl State {
             Target::Requests => self.requests.apply(at, command, answer),
             Target::Hosted => self.hosted.apply(at, command, answer),
             Target::Group => self.execute_in_group(at, command, answer),
+        }
+        if let Some(before) = records_before {
+            watches::invalidate_records(self, at.slot, command, before);
         }
     }
 

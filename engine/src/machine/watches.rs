@@ -4,8 +4,11 @@
 //! leader logs each `WATCH`, and every replica keeps a record of it until the key changes or the watch is released.
 //! The records travel with snapshots and cutovers, so any later leader can decide the transaction.
 //!
+//! A watch covers everything under its name: the key, and the [records](visit_changed_records) of state machines, leases and the
+//! other families.
+//!
 //! # Invariants
-//! I1. While a key has a record for entry `seen`, no later entry has changed it, other than by an
+//! I1. While a name has a watch for entry `seen`, no later entry has changed anything under it, other than by an
 //! [unwatched](super::extension) write.
 //! I2. Two watchers never share a record: the leader gives them different entries.
 //!
@@ -20,12 +23,13 @@ use core::time::Duration;
 
 use super::answer::{Answer, AnswerSink};
 use super::command::{Command, Op, count_items};
-use super::descriptor::{Access, Descriptor, Keys, UNKNOWN};
+use super::descriptor::{Access, Descriptor, Keys, RecordChange, UNKNOWN};
 use super::extension::transaction::{self, Transaction, push_watch, watches_in};
 use super::extension::{Encoded, open};
 use super::keys::kv::digest_of_key;
 use super::module::{Append, Context, ModuleState};
 use super::table::{AnyTable as _, Divisible, RECORD_OVERHEAD_BYTES, Record, Table, Totals, numbers};
+use super::versions::write::Operation;
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::time::{LogTime, nanos};
 
@@ -68,6 +72,19 @@ pub(crate) fn is_bookkeeping(command: &Command<'_>) -> bool {
 /// Returns the watches that a command registers or releases.
 pub(crate) fn listed<'a>(command: &Command<'a>) -> impl Iterator<Item = (&'a [u8], EntryId)> + use<'a> {
     watches_in(open(command, MODULE).map_or(&[], |(_, list)| list))
+}
+
+/// Calls `visit` for the name of each record, such as a state machine, that an [executed](Command::executed) write may change.
+#[inline]
+pub(crate) fn visit_changed_records(write: &Command<'_>, mut visit: impl FnMut(&[u8])) {
+    if write.descriptor().record_change == RecordChange::Never {
+        return;
+    }
+    match Operation::of(write) {
+        None | Some(Operation::SetRule(_) | Operation::Reset(_)) => visit(write.key),
+        Some(Operation::Writes { writes, .. }) => writes.iter().for_each(|write| visit(&write.key)),
+        Some(Operation::Retire(_) | Operation::Barrier) => {}
+    }
 }
 
 /// Returns the most memory that a registration takes.

@@ -16,6 +16,9 @@ use crate::machine::command::Command;
 use crate::machine::extension::transaction;
 use crate::machine::watches::{self, WatchList};
 
+const VERSIONED: &str = "ERR a versioned key cannot be watched, because any replica accepts its writes without the \
+    leader; use VV.PUT with CONTEXT, or watch a plain key";
+
 impl Leading<'_> {
     #[inline(never)]
     pub(super) fn submit_watch(
@@ -29,6 +32,13 @@ impl Leading<'_> {
             return Ok(Submitted::LogFull);
         }
         let (replica, slot, keys) = (&*self.replica, request.slot, command.read_keys().collect::<BTreeSet<_>>());
+        if replica.is_any_versioned(&shared.pool, slot, &keys) {
+            shared.outputs.done(request.token, |out| {
+                AnswerSink::into(out).error(VERSIONED);
+                replica.applied
+            });
+            return Ok(Submitted::Taken);
+        }
         let all_exist = keys.iter().all(|key| replica.state.keys().item(key).is_some());
         let is_immediate = all_exist
             && !keys.iter().any(|key| replica.state.watches().contains(slot, key, replica.applied))

@@ -17,7 +17,7 @@ use crate::base::ids::{EntryId, LogIndex};
 use crate::machine::application::{ApplicationId, Contents, Lifetime};
 use crate::machine::carried::Carried;
 use crate::machine::command::{Command, ENVELOPE, HEAD_BYTES, Op, TIME_AT, push_item};
-use crate::machine::descriptor::{Descriptor, Fencing, Keys, Right};
+use crate::machine::descriptor::{Descriptor, Fencing, Keys, RecordChange, Right};
 use crate::machine::extension::{Encoded, Extension, open};
 use crate::machine::keys::precopy::{push_item_with, split_item};
 use crate::machine::request::REQUEST_ID_BYTES_MAX;
@@ -352,6 +352,11 @@ pub(crate) fn is_resume(command: &Command<'_>) -> bool {
     matches!(open(&command.executed(), MODULE), Some((RESUME, _)))
 }
 
+/// Whether it is an operator's write that needs no fencing token, as it leaves the machine's state alone.
+pub(in crate::machine) fn is_supervision(command: &Command<'_>) -> bool {
+    matches!(open(command, MODULE), Some((FREEZE | RESUME | journal::SWITCH, _)))
+}
+
 pub(super) fn fault(key: &[u8], generation: LogIndex, reason: &str) -> Encoded {
     Encoded::new([MODULE, FREEZE], key, &[&generation.0.to_le_bytes(), reason.as_bytes()].concat(), None)
 }
@@ -381,8 +386,11 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
     const WRITE: Descriptor = Descriptor {
         is_valid: IS_VALID,
         fencing: Fencing::Exempt,
+        record_change: RecordChange::Always,
         ..Descriptor::write("machine.resume", Keys::Name, |_| 0)
     };
+    const AUDIT: Descriptor = Descriptor { is_valid: IS_VALID, ..Descriptor::internal(Keys::Name) };
+    const TIMERS: Descriptor = Descriptor { record_change: RecordChange::Always, ..AUDIT };
     const INPUT: Descriptor =
         Descriptor { name: "machine.call", right: Right::Both, fencing: Fencing::Required, ..WRITE };
     let (subcommand, arguments) = open(command, MODULE)?;
@@ -408,7 +416,12 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
         RESUME => &WRITE,
         // Not internal, because a node submits it like a client's write.
         UPGRADE => &Descriptor { name: "machine|activate", ..WRITE },
-        POLL => &Descriptor { name: "machine|activate", since: FeatureVersion::V5, ..WRITE },
+        POLL => &Descriptor {
+            name: "machine|activate",
+            since: FeatureVersion::V5,
+            record_change: RecordChange::Never,
+            ..WRITE
+        },
         LOAD => &Descriptor {
             name: "machine.load",
             since: FeatureVersion::V5,
@@ -416,13 +429,10 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
             has_listed_arguments: true,
             ..WRITE
         },
-        VERIFY if command.time == POLLS => {
-            &const { Descriptor { is_valid: IS_VALID, since: FeatureVersion::V5, ..Descriptor::internal(Keys::Name) } }
-        }
-        WAKE if command.time == SHORT => {
-            &const { Descriptor { is_valid: IS_VALID, since: FeatureVersion::V6, ..Descriptor::internal(Keys::Name) } }
-        }
-        WAKE | SEAL | VERIFY => &const { Descriptor { is_valid: IS_VALID, ..Descriptor::internal(Keys::Name) } },
+        VERIFY if command.time == POLLS => &Descriptor { since: FeatureVersion::V5, ..AUDIT },
+        SEAL | VERIFY => &AUDIT,
+        WAKE if command.time == SHORT => &Descriptor { since: FeatureVersion::V6, ..TIMERS },
+        WAKE => &TIMERS,
         _ => return None,
     })
 }

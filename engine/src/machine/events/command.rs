@@ -16,7 +16,7 @@ use crate::base::ids::LogIndex;
 use crate::base::slots::slot_of;
 use crate::base::time::nanos;
 use crate::machine::command::{Command, Flags, Items, count_items, items, push_item};
-use crate::machine::descriptor::{Descriptor, Fencing, INTERNAL, Keys};
+use crate::machine::descriptor::{Descriptor, Fencing, INTERNAL, Keys, RecordChange};
 use crate::machine::extension::transaction::Transaction;
 use crate::machine::extension::{Encoded, Extension, open};
 use crate::machine::leases::lease::NAME_BYTES_MAX;
@@ -483,7 +483,15 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
             pick(&const { revisions(Descriptor { name: "event.watermark", needs_wall_clock: true, ..WRITE }) })
         }
         DROP => pick(&const { revisions(Descriptor { name: "event.drop", ..WRITE }) }),
-        TICK | RELEASE => &const { Descriptor { is_valid: Some(is_valid), ..Descriptor::internal(Keys::Name) } },
+        TICK | RELEASE => {
+            &const {
+                Descriptor {
+                    is_valid: Some(is_valid),
+                    record_change: RecordChange::WithDigest,
+                    ..Descriptor::internal(Keys::Name)
+                }
+            }
+        }
         WATERMARK => &Descriptor { name: "event.watermark", ..QUERY },
         PENDING => &Descriptor { name: "event.pending", ..QUERY },
         READ if is_side() => &Descriptor { name: "event.late", blocks: true, ..QUERY },

@@ -1,6 +1,7 @@
 //! What a replica remembers about recent changes to its keys. Local: not part of digests or snapshots.
 //!
-//! A key that exists carries the index of its last change. Deletions are remembered here.
+//! A key that exists carries the index of its last change. Deletions are remembered here, and so are the changes of other
+//! records under the name of a key, such as a state machine.
 //!
 //! # Bounds
 //! Deleted keys share [`BUCKETS`] indexes by hash, so a missing key may look more recently changed than it is. Only
@@ -23,6 +24,8 @@ pub(in crate::machine) struct History {
     details: LazyBox<Details>,
     edit_count: usize,
     deleted: LazyBox<Vec<LogIndex>>,
+    /// As `deleted`, for the records that have changed under the name of an existing key.
+    namesakes: LazyBox<Vec<LogIndex>>,
     flushed: LogIndex,
     /// The digests of the missing, watched keys that the entry names and has not created so far.
     missing: BTreeSet<u64>,
@@ -122,6 +125,17 @@ impl History {
     pub(in crate::machine) fn record_deletion(&mut self, key_digest: u64) {
         self.deleted.resize(BUCKETS, LogIndex(0));
         self.deleted[bucket(key_digest)] = self.current;
+    }
+
+    /// Records a change of a record whose name is that of an existing key.
+    pub(in crate::machine) fn record_namesake(&mut self, key_digest: u64) {
+        self.namesakes.resize(BUCKETS, LogIndex(0));
+        self.namesakes[bucket(key_digest)] = self.current;
+    }
+
+    /// Returns an index at or after the last such change.
+    pub(in crate::machine) fn namesake_changed_at(&self, key_digest: u64) -> LogIndex {
+        self.namesakes.get(bucket(key_digest)).copied().unwrap_or_default()
     }
 
     pub(in crate::machine) fn record_flush(&mut self) {

@@ -228,6 +228,17 @@ impl Kv {
             .map_or_else(|| self.history.deleted_at(digest_of_key(key)), |item| item.changed_at(self.history.current()))
     }
 
+    /// Records for watches that something other than a key has changed under `name`. Only the names of existing keys share
+    /// their history with those of other existing keys, so a busy state machine makes no key look changed.
+    pub(in crate::machine) fn record_change_under(&mut self, slot: Slot, name: &[u8]) {
+        let digest = digest_of_key(name);
+        if self.table(slot).get(digest, name).is_some() {
+            self.history.record_namesake(digest);
+        } else {
+            self.history.record_deletion(digest);
+        }
+    }
+
     /// Returns how many keys there are.
     #[must_use]
     pub fn key_count(&self) -> usize {

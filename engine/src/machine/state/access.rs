@@ -10,7 +10,7 @@ use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Op};
 use crate::machine::events::Streams;
 use crate::machine::extension::transaction;
-use crate::machine::keys::kv::{Moment, Relocation, deadline_after};
+use crate::machine::keys::kv::{Moment, Relocation, deadline_after, digest_of_key};
 use crate::machine::leases::lease::{self, LeaseVerb};
 use crate::machine::leases::lease_end;
 use crate::machine::leases::staged::{self, Staged};
@@ -66,9 +66,9 @@ impl State {
         self.kv.relocate(walk, budget)
     }
 
-    /// Returns an index at or after the last entry that this replica has applied to `key`.
+    /// Returns an index at or after the last entry that this replica has applied to `key`, or to a record of that name.
     pub(crate) fn changed_at(&self, key: &[u8]) -> LogIndex {
-        self.kv.changed_at(key)
+        self.kv.changed_at(key).max(self.kv.history().namesake_changed_at(digest_of_key(key)))
     }
 
     pub(crate) fn watches(&self) -> &WatchTable {

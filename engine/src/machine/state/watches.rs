@@ -1,4 +1,4 @@
-//! Ends the [watches](crate::machine::watches) of the keys that an entry changes.
+//! Ends the [watches](crate::machine::watches) of the keys and records that an entry changes.
 //!
 //! A replica that is installing a snapshot cannot tell what an entry does to a key that it lacks. It ends the watches of that
 //! key, and the sender sends again those that remain.
@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::State;
 use crate::base::ids::Slot;
 use crate::machine::command::{Change, Command, Op};
+use crate::machine::descriptor::RecordChange;
 use crate::machine::extension::Extension;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::kv::digest_of_key;
 use crate::machine::read_through::Internal;
-use crate::machine::watches::WatchTable;
+use crate::machine::watches::{WatchTable, visit_changed_records};
 
 /// The watched keys that an entry may change, and what each was before it.
 #[derive(Debug)]
@@ -80,6 +81,29 @@ impl WatchedKeys {
             }
         });
     }
+}
+
+/// Returns the digest of all records that have names.
+#[inline]
+pub(super) fn records_digest(state: &State) -> u64 {
+    state.modules.totals().digest.wrapping_add(state.leases.table.digest()).wrapping_add(state.hosted.digest())
+}
+
+/// Ends the watches of the records that a write has changed. `before` is their [digest](records_digest) before it.
+pub(super) fn invalidate_records(state: &mut State, slot: Slot, write: &Command<'_>, before: u64) {
+    let is_changed = records_digest(state) != before || write.descriptor().record_change == RecordChange::Always;
+    // The records of a replica that is installing a snapshot may not be those that the write has met elsewhere.
+    let may_be_changed = is_changed || !state.is_whole();
+    visit_changed_records(write, |name| {
+        if is_changed {
+            state.kv.record_change_under(slot, name);
+        }
+        if state.modules.totals().has_watches && state.watches().is_watched(slot, name) {
+            state.modules.edit_one(|watches: &mut WatchTable| {
+                if may_be_changed { watches.invalidate(slot, name) } else { watches.resend(slot, name) }
+            });
+        }
+    });
 }
 
 /// Returns the keys to which a command has only unwatched writes.

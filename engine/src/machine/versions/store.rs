@@ -60,6 +60,10 @@ impl Store {
         if let Some(Record::Key(state)) = self.table.get(slot, &name(KEY, key)) { Some(state) } else { None }
     }
 
+    pub(crate) fn has_value(&self, slot: Slot, key: &[u8]) -> bool {
+        self.key(slot, key).is_some_and(has_value)
+    }
+
     pub(crate) fn rule(&self, slot: Slot, key: &[u8]) -> &Rule {
         if let Some(Record::Rule(rule)) = self.table.get(slot, &name(RULE, key)) { rule } else { &Rule::Siblings }
     }
@@ -79,7 +83,7 @@ impl Store {
         let records = self.table.range(slot, (start.as_ref().map(Vec::as_slice), Bound::Excluded(&[KEY + 1])));
         records.filter_map(|(name, record)| {
             let Record::Key(state) = record else { return None };
-            (!state.siblings().is_empty() || state.total().is_some()).then_some((name.get(1..)?, &**state))
+            has_value(state).then_some((name.get(1..)?, &**state))
         })
     }
 
@@ -181,6 +185,10 @@ impl Store {
         let (start, end) = (marker(Dot { actor: first, n: 0 }, b""), marker(end, b""));
         self.table.range(slot, (Bound::Included(&start), Bound::Excluded(&end))).map(|(name, _)| name)
     }
+}
+
+fn has_value(state: &KeyState) -> bool {
+    !state.siblings().is_empty() || state.total().is_some()
 }
 
 impl ModuleState for Store {

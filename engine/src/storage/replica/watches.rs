@@ -13,6 +13,8 @@ use super::Replica;
 use crate::base::ids::{EntryId, LogIndex, Slot};
 use crate::machine::command::{Change, Command, Flags, Op};
 use crate::machine::extension::transaction::{self, Verdict};
+use crate::machine::versions::Kind;
+use crate::machine::versions::store::Store;
 use crate::machine::watches;
 use crate::protocol::entry::EntryKind;
 use crate::util::sync::pool::Pool;
@@ -89,6 +91,17 @@ impl Replica {
         let names =
             |_, it: &Command<'_>| may_change(it, keys) || watches::listed(it).any(|(key, _)| keys.contains(key));
         self.last_in_flight(pool, slot, self.applied.index, names).is_some()
+    }
+
+    /// Whether one of `keys` is a versioned key, or an unapplied entry writes it as one.
+    pub(crate) fn is_any_versioned(&self, pool: &Pool, slot: Slot, keys: &BTreeSet<&[u8]>) -> bool {
+        let store = self.state.module::<Store>();
+        let mut found = store.has_slot(slot) && keys.iter().any(|key| store.has_value(slot, key));
+        self.last_in_flight(pool, slot, self.applied.index, |_, write| {
+            found = found || (Kind::of(write).is_some() && may_change_record(write, keys));
+            found
+        });
+        found
     }
 
     /// Whether one of these watches may be registered once the log is applied.
@@ -187,5 +200,11 @@ fn watched_keys<'a>(command: &Command<'a>) -> BTreeSet<&'a [u8]> {
 fn may_change(write: &Command<'_>, keys: &BTreeSet<&[u8]>) -> bool {
     let mut conflicts = false;
     write.changes(|change| conflicts |= if let Change::Key(key) = change { keys.contains(key) } else { true });
+    conflicts || may_change_record(write, keys)
+}
+
+fn may_change_record(write: &Command<'_>, names: &BTreeSet<&[u8]>) -> bool {
+    let mut conflicts = false;
+    watches::visit_changed_records(&write.executed(), |name| conflicts |= names.contains(name));
     conflicts
 }

@@ -4,6 +4,7 @@ use quorate_engine::Level;
 use quorate_engine::config::Config;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{EntryId, GroupId, LogIndex, Slot};
+use quorate_engine::machine::automaton::{Chart, MachineVerb, Occurrence, Rule};
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::custom::Machines;
 use quorate_engine::machine::watches::{WatchList, registered_at, request};
@@ -26,6 +27,24 @@ fn watch<const N: usize>(cluster: &mut Cluster) -> [EntryId; N] {
 
 fn release(cluster: &mut Cluster, seen: EntryId) {
     cluster.execute(WatchList::default().with([X], seen).release().command());
+}
+
+/// Returns a write to the state machine whose name is X.
+fn on_machine(verb: MachineVerb, value: &[u8]) -> Command<'_> {
+    Command { flags: Flags(verb as u8), value, ..Command::new(Op::Machine, X) }
+}
+
+fn chart() -> Vec<u8> {
+    let (mut rules, mut chart) = (Vec::new(), Vec::new());
+    Rule { from: b"a", event: b"go", to: b"b", action: b"", above: None, below: None, count: 0 }.push_into(&mut rules);
+    Chart::new(b"a", &rules).encode(&mut chart);
+    chart
+}
+
+fn occurrence(event: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    Occurrence { event, value: None, at_ns: 7 }.encode(&mut bytes);
+    bytes
 }
 
 /// Creates and deletes so many other keys that a short log wraps, and a fixed-size history of deletions is of no use.
@@ -63,10 +82,16 @@ fn an_acknowledgement_keeps_a_watch_from_feature_version_6() {
 }
 
 #[test]
-fn only_a_change_of_the_key_aborts_wherever_the_group_has_gone() {
+fn only_a_change_under_the_name_aborts_wherever_the_group_has_gone() {
     let (create, delete, flush) = (set(X, b"a"), Command::new(Op::GetDelete, X), Command::new(Op::Flush, b""));
     let undone = multi(&[create, delete]);
-    let cases: [(_, &[Command<'_>], _); 7] = [
+    let (chart, [known, unknown]) = (chart(), [b"go", b"no"].map(|event| occurrence(event)));
+    let define = on_machine(MachineVerb::Define, &chart);
+    let [transition, no_transition] = [&known, &unknown].map(|event| on_machine(MachineVerb::Apply, event));
+    let cases: [(_, &[Command<'_>], _); 10] = [
+        (define, &[no_transition], "[1]"),
+        (define, &[transition], "nil"),
+        (create, &[define], "nil"),
         (delete, &[delete, flush], "[1]"),
         (create, &[Command { flags: Flags::IF_ABSENT, ..create }], "[1]"),
         (delete, &[create, delete], "nil"),
@@ -109,6 +134,17 @@ fn a_transaction_waits_for_the_outcome_of_a_write_in_flight() {
         let tokens = [cluster.submit(guarded(seen).command()), cluster.submit(increment(Y))];
         cluster.settle();
         assert_eq!(tokens.map(|token| cluster.told(token)), expected);
+    }
+}
+
+#[test]
+fn a_transaction_waits_for_the_outcome_of_an_event_in_flight() {
+    for (event, expected) in [(b"no", "[1]"), (b"go", "nil")] {
+        let mut cluster = warm(config());
+        cluster.execute(on_machine(MachineVerb::Define, &chart()));
+        let [seen] = watch(&mut cluster);
+        cluster.submit(on_machine(MachineVerb::Apply, &occurrence(event)));
+        assert_eq!(cluster.call(guarded(seen).command()), expected);
     }
 }
 
