@@ -32,7 +32,7 @@ const WRITES: &[Descriptor] = &[
         ..APPLY
     },
     APPLY,
-    Descriptor { name: "sm.delete", is_valid: Some(|delete| delete.value.is_empty()), ..APPLY },
+    Descriptor { name: "sm.delete", is_valid: Some(|delete| delete.value.is_empty()), growth: |_| 0, ..APPLY },
     Descriptor {
         since: FeatureVersion::V3,
         // A retry may be stamped although the first attempt, before an upgrade, was not.

@@ -34,7 +34,7 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
             PendingVerb::Confirm if is_marked(command) => &Descriptor { since: FeatureVersion::V7, ..CONFIRM },
             PendingVerb::Confirm if user_of(command).is_some() => &Descriptor { since: FeatureVersion::V5, ..CONFIRM },
             PendingVerb::Confirm => &CONFIRM,
-            PendingVerb::Cancel => &Descriptor { name: "waitlist.cancel", ..SUBMIT },
+            PendingVerb::Cancel => &Descriptor { name: "waitlist.cancel", growth: |_| 0, ..SUBMIT },
             PendingVerb::End => &Descriptor { name: INTERNAL, access: Access::Internal, ..SUBMIT },
         },
     })

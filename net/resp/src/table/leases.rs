@@ -25,7 +25,7 @@ pub(super) static ROWS: &[CommandRow] = &[
                 .planner(|request, parts| request.every_group(Command::new(Op::LeaseList, &[]), Shape::List, parts)),
         ],
     ),
-    row("lease.grant", -5, &[Flags::WRITE, Flags::BLOCKING])
+    row("lease.grant", -5, &[Flags::WRITE, Flags::DENYOOM, Flags::BLOCKING])
         .one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
         .docs(
             "0.1.0",
@@ -48,7 +48,7 @@ pub(super) static ROWS: &[CommandRow] = &[
         .docs("0.1.0", "O(log N) in the leases", "Renews a lease, by default for its previous duration.")
         .args(&[KEY, OPTIONAL_TTL, FENCE])
         .planner(leases::keep_alive),
-    row("lease.protect", 3, &[Flags::WRITE])
+    row("lease.protect", 3, &[Flags::WRITE, Flags::DENYOOM])
         .one_key(&[KeyFlags::RW, KeyFlags::UPDATE])
         .docs(
             "0.1.0",
@@ -66,7 +66,7 @@ pub(super) static ROWS: &[CommandRow] = &[
         )
         .args(&[KEY, FENCE, Argument::word("discard", "DISCARD").optional()])
         .planner(leases::release),
-    row("lease.transfer", -4, &[Flags::WRITE])
+    row("lease.transfer", -4, &[Flags::WRITE, Flags::DENYOOM])
         .one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
         .docs(
             "0.1.0",

@@ -9,7 +9,7 @@ use super::spec::Group;
 use crate::plan::machines;
 
 pub(super) static ROWS: &[CommandRow] = &[
-    row("sm.apply", -3, &[Flags::WRITE])
+    row("sm.apply", -3, &[Flags::WRITE, Flags::DENYOOM])
         .one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
         .docs("0.1.0", "O(N) in the rules", "Applies an event to a state machine and returns the resulting state.")
         .args(&[
@@ -21,7 +21,7 @@ pub(super) static ROWS: &[CommandRow] = &[
             Argument::string("definition").token("USING").optional(),
         ])
         .planner(machines::apply),
-    row("sm.define", 3, &[Flags::WRITE])
+    row("sm.define", 3, &[Flags::WRITE, Flags::DENYOOM])
         .one_key(&[KeyFlags::RW, KeyFlags::UPDATE])
         .docs(
             "0.1.0",

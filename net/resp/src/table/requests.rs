@@ -10,7 +10,7 @@ use super::tips;
 use crate::plan::requests;
 
 pub(super) static ROWS: &[CommandRow] = &[
-    row("request.close", 3, &[Flags::WRITE])
+    row("request.close", 3, &[Flags::WRITE, Flags::DENYOOM])
         .one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
         .docs(
             "0.1.0",

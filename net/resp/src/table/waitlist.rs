@@ -44,7 +44,7 @@ pub(super) static ROWS: &[CommandRow] = &[
         )
         .args(&[KEY, ID])
         .planner(waitlist::cancel),
-    row("waitlist.confirm", -4, &[Flags::WRITE])
+    row("waitlist.confirm", -4, &[Flags::WRITE, Flags::DENYOOM])
         .one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
         .docs("0.1.0", "O(N) in what was said of it", "Records a party's confirmation or rejection of a request.")
         .args(&[
@@ -62,7 +62,7 @@ pub(super) static ROWS: &[CommandRow] = &[
         .args(&[KEY, ID])
         .tips(&[tips::NONDETERMINISTIC])
         .planner(|request, parts| waitlist::ask(PendingQuestion::Get, 0, request, parts)),
-    row("waitlist.submit", -6, &[Flags::WRITE])
+    row("waitlist.submit", -6, &[Flags::WRITE, Flags::DENYOOM])
         .one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
         .docs(
             "0.1.0",

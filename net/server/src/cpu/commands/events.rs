@@ -26,7 +26,7 @@ const MISSING: [(&str, MissingPolicy); 2] = [("side", MissingPolicy::Side), ("ap
 pub(super) static FAMILY: Family = Family { metrics: add_metrics, log_args: show, ..Family::of(ROWS) };
 
 static ROWS: &[CommandRow] = &[
-    write("event.add", -4)
+    write("event.add", -4, &[Flags::WRITE, Flags::DENYOOM])
         .docs(
             "0.1.0",
             "O(log N) in the held events",
@@ -46,7 +46,7 @@ static ROWS: &[CommandRow] = &[
         .planner(add)
         .needs(check_add)
         .properties(&[Property::Nests, Property::MayCompile]),
-    write("event.config", -2)
+    write("event.config", -2, &[Flags::WRITE, Flags::DENYOOM])
         .docs(
             "0.1.0",
             "O(N) in the events evicted",
@@ -67,7 +67,7 @@ static ROWS: &[CommandRow] = &[
             Argument::one_of("missing", &[SIDE, APPLY]).token("MISSING").optional(),
         ])
         .planner(configure),
-    write("event.drop", 2)
+    write("event.drop", 2, &[Flags::WRITE])
         .docs("0.1.0", "O(N) in the events", "Deletes a stream with its held events.")
         .args(&[STREAM])
         .planner(|request, parts| submit(events::drop_stream(request.key()), Level::Commit, parts)),
@@ -87,7 +87,7 @@ static ROWS: &[CommandRow] = &[
         .docs("0.1.0", "O(N) in the events returned", "Reads released events in order.")
         .args(&[STREAM, CURSOR, COUNT, BLOCK])
         .planner(|request, parts| read_list(List::Applied, request, parts)),
-    write("event.watermark", -2)
+    write("event.watermark", -2, &[Flags::WRITE])
         .docs(
             "0.1.0",
             "O(N) in the sources",
@@ -114,8 +114,8 @@ const BLOCK: Argument = Argument::integer("milliseconds").token("BLOCK").optiona
 const APPLY: Argument = Argument::word("apply", "APPLY");
 const SIDE: Argument = Argument::word("side", "SIDE");
 
-const fn write(name: &'static str, arity: i16) -> CommandRow {
-    row(name, arity, &[Flags::WRITE]).one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
+const fn write(name: &'static str, arity: i16, flags: &[Flags]) -> CommandRow {
+    row(name, arity, flags).one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
 }
 
 const fn read(name: &'static str, arity: i16, flags: &[Flags]) -> CommandRow {

@@ -21,17 +21,17 @@ use crate::metrics::{Labels, Page, Scrape, whole};
 pub(super) static FAMILY: Family = Family { metrics: add_metrics, log_args: show, ..Family::of(ROWS) };
 
 static ROWS: &[CommandRow] = &[
-    write("vv.put", -3)
+    write("vv.put", -3, &[Flags::WRITE, Flags::DENYOOM])
         .docs("0.1.0", SIBLINGS, "Writes a versioned value at any replica, and returns the key's vector.")
         .args(&[KEY, Argument::string("value"), CONTEXT, W])
         .planner(put)
         .barrier(IN_ORDER),
-    write("vv.del", -2)
+    write("vv.del", -2, &[Flags::WRITE])
         .docs("0.1.0", SIBLINGS, "Deletes the versioned values that were seen, or a counter.")
         .args(&[KEY, CONTEXT, W])
         .planner(delete)
         .barrier(ALONE),
-    write("vv.delta", -3)
+    write("vv.delta", -3, &[Flags::WRITE, Flags::DENYOOM])
         .docs("0.1.0", "O(1)", "Adds to a versioned counter at any replica, and returns the key's vector.")
         .args(&[KEY, Argument::integer("amount"), W])
         .planner(delta)
@@ -42,7 +42,7 @@ static ROWS: &[CommandRow] = &[
         .args(&[KEY])
         .planner(|request, parts| one(&Versioned::get(request.key()), parts))
         .barrier(IN_ORDER),
-    write("vv.policy", -2)
+    write("vv.policy", -2, &[Flags::WRITE, Flags::DENYOOM])
         .docs("0.1.0", "O(1)", "Returns or sets the rule that chooses a key's value among concurrent writes.")
         .args(&[KEY, RULE])
         .planner(policy)
@@ -102,8 +102,8 @@ const RULE: Argument = Argument::one_of(
 const CONFLICTS_DEFAULT: u32 = 100;
 const CONFLICTS_MAX: u32 = 10_000;
 
-const fn write(name: &'static str, arity: i16) -> CommandRow {
-    row(name, arity, &[Flags::WRITE]).one_key(&[KeyFlags::RW, KeyFlags::UPDATE])
+const fn write(name: &'static str, arity: i16, flags: &[Flags]) -> CommandRow {
+    row(name, arity, flags).one_key(&[KeyFlags::RW, KeyFlags::UPDATE])
 }
 
 fn put(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
