@@ -75,7 +75,7 @@ use core::ops::RangeInclusive;
 pub use catalog::{ActiveVersions, Machines};
 pub(crate) use command::{BLOCKED, Versioned, is_answered_by_machine, is_delete, is_resume, mark_due, wants_positions};
 pub use command::{Call, InvalidId, Maintenance};
-pub(super) use command::{MODULE, describe, has_revision, takes_version};
+pub(super) use command::{MODULE, describe, has_revision, is_supervision, takes_version};
 pub use context::Context;
 pub(crate) use emitter::{EmitScope, Emitter, Obstacle, is_emit, may_add_events};
 pub(crate) use instance::{OVERHEAD_BYTES, TimerBacklog};

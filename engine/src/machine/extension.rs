@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  flags   0x80
-//!  number  reply limit << 32 | unwatched << 19 | identifying << 18 | unlimited << 17 | revised << 16
+//!  number  reply limit << 32 | optional token << 20 | unwatched << 19 | identifying << 18 | unlimited << 17 | revised << 16
 //!          | module id << 8 | subcommand id
 //!  time    free for the module; not compared when a request is retried
 //!  key     decides the slot
@@ -22,6 +22,7 @@
 //! version 5 it marks a write that adds to a collection as *unlimited*. From version 6 it marks an `XADD` as *identifying* and
 //! the writes of consumer groups as *unwatched*, and gives a *reply limit* in bytes to the commands whose outcome depends on one.
 //! From version 7 it marks the writes of the delay buffer as *revised again*, in bit 21.
+//! It also marks the writes around a state machine that need no fencing token with *optional token*.
 
 pub mod conditional;
 pub mod decimal;
@@ -39,6 +40,7 @@ pub mod transaction;
 use core::ops::Range;
 
 use super::collections;
+use super::collections::output::is_consumption;
 use super::command::{
     Command, ENVELOPE, Flags, HEAD_BYTES, NUMBER_AT, Op, TIME_AT, count_items, edit_each, items, limit_at, push_item,
 };
@@ -55,6 +57,8 @@ const UNLIMITED: i64 = 1 << 17;
 const IDENTIFYING: i64 = 1 << 18;
 /// The bit of `number` with which a write to an existing stream ends no watch of it.
 const UNWATCHED: i64 = 1 << 19;
+/// The bit of `number` with which a write needs no fencing token, although one that it presents must be current.
+const OPTIONAL_TOKEN: i64 = 1 << 20;
 /// The bit of `number` that selects the delay buffer's rules of feature version 7.
 const REVISED_AGAIN: i64 = 1 << 21;
 const REPLY_LIMIT_SHIFT: u32 = 32;
@@ -227,6 +231,11 @@ impl<'a> Extension<'a> {
         self.command.number & UNWATCHED != 0
     }
 
+    /// Whether it needs no fencing token, although one that it presents must be current.
+    pub(super) fn has_optional_token(&self) -> bool {
+        self.command.number & OPTIONAL_TOKEN != 0
+    }
+
     /// Returns the most bytes that the leader allows for the reply, if it has stated that.
     pub(super) fn reply_limit(&self) -> Option<usize> {
         usize::try_from(self.command.number >> REPLY_LIMIT_SHIFT).ok().filter(|bytes| *bytes > 0)
@@ -237,8 +246,9 @@ impl<'a> Extension<'a> {
         let command = &self.command;
         let Some(nested) = count_items(command.value).and_then(|count| count.checked_sub(1)) else { return false };
         let may_lack_keys = matches!(descriptor.keys, Keys::Listed(_));
-        u16::try_from(command.number & !(REVISED | UNLIMITED | IDENTIFYING | UNWATCHED | REVISED_AGAIN | REPLY_LIMIT))
-            .is_ok()
+        let marks = REVISED | UNLIMITED | IDENTIFYING | UNWATCHED | OPTIONAL_TOKEN | REVISED_AGAIN | REPLY_LIMIT;
+        u16::try_from(command.number & !marks).is_ok()
+            && (!self.has_optional_token() || is_consumption(command) || super::custom::is_supervision(command))
             && (!self.is_unwatched() || collections::keeps_watches(command))
             && (!self.is_identifying() || collections::identifies(command))
             && (self.reply_limit().is_none() || collections::takes_reply_limit(command))
@@ -312,6 +322,22 @@ pub(crate) fn revise_collections(bytes: &mut [u8], version: FeatureVersion) {
             leaf[NUMBER_AT..TIME_AT].copy_from_slice(&number.to_le_bytes());
         }
     });
+}
+
+/// Encodes a write, carried or not, and makes the token optional for each command in it that `is_wanted`. `None` if none is.
+pub(super) fn with_optional_tokens(write: &Command<'_>, is_wanted: impl Fn(&Command<'_>) -> bool) -> Option<Vec<u8>> {
+    let executed = write.executed();
+    if !is_wanted(&executed) && !executed.nested().any(|nested| is_wanted(&nested)) {
+        return None;
+    }
+    let mut bytes = Vec::new();
+    write.encode_into(&mut bytes);
+    edit_each(&mut bytes[write.encoded_len() - executed.encoded_len()..], &mut |leaf| {
+        if let Some(number) = Command::decode(leaf).ok().filter(&is_wanted).map(|it| it.number | OPTIONAL_TOKEN) {
+            leaf[NUMBER_AT..TIME_AT].copy_from_slice(&number.to_le_bytes());
+        }
+    });
+    Some(bytes)
 }
 
 /// Returns the offset and the new bytes of the field that limits the reply to a write, carried or not; `None` if it takes no limit.

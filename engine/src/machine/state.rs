@@ -14,6 +14,7 @@ mod access;
 mod clock;
 pub(crate) mod continuation;
 mod evaluation;
+mod fencing;
 mod list_write;
 mod order;
 mod output;

@@ -111,7 +111,7 @@ impl Emissions {
 impl Leader {
     /// Records an unapplied write of an earlier leader, in case it starts a journal.
     pub(in crate::group) fn record_inherited_switch(&mut self, index: LogIndex, write: &Command<'_>) {
-        if Switch::of(&write.executed()).and_then(Switch::started).is_some() {
+        if starts_journal(write) {
             self.emissions.record_switch(index);
         }
     }
@@ -175,6 +175,7 @@ impl Leading<'_> {
         // A new leader appends calls before its VIEW is applied, so this comes first.
         if (self.follows_call(slot, command) && (is_logged_read(command) || is_pipelined()))
             || self.follows_switch(command)
+            || (starts_journal(command) && self.may_gain_streams())
         {
             return Some(wait);
         } else if !self.leader.may_read(applied) {
@@ -203,6 +204,12 @@ impl Leading<'_> {
     pub(super) fn follows_switch(&self, command: &Command<'_>) -> bool {
         self.leader.emissions.last_switch > self.replica.applied.index
             && Call::arguments_of(&command.executed()).is_some()
+    }
+
+    /// Whether an unapplied entry may give an instance a stream that the applied state does not show.
+    fn may_gain_streams(&self) -> bool {
+        let (emissions, applied) = (&*self.leader.emissions, self.replica.applied.index);
+        emissions.last_call.max(emissions.last_switch) > applied || !self.leader.may_read(applied)
     }
 
     /// Whether [`Leading::await_events`] has to decide on a plain write.
@@ -236,7 +243,8 @@ impl Leading<'_> {
         (streams, declared): (&[OutputStream], usize),
     ) -> Result<Admission, Refusal> {
         self.check_quorum(shared)?;
-        let admission = match self.check_streams(shared, callee, streams) {
+        let checked = self.replica.state.module::<Instances>().check_outputs(callee, streams);
+        let admission = match checked.and_then(|()| self.check_streams(shared, callee, streams)) {
             Ok(open_at) => self
                 .growth_with_events(shared, (callee, call), streams, declared)
                 .and_then(|growth| self.check_room_with(shared, call, growth))
@@ -399,6 +407,10 @@ impl Leading<'_> {
         shared.eviction.uses.record_command(&command);
         Ok(())
     }
+}
+
+fn starts_journal(write: &Command<'_>) -> bool {
+    Switch::of(&write.executed()).is_some_and(|switch| switch.length_max > 0)
 }
 
 fn scope_of<'a>(state: &'a State, shared: &Shared) -> EmitScope<'a> {

@@ -12,7 +12,7 @@ use crate::group::replication::progress::{Peer, Progress};
 use crate::group::{Group, Leading, Request, Role, Shared, Submitted};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
-use crate::machine::custom::{Instances, SnapshotPart, Verdict, is_delete, is_resume};
+use crate::machine::custom::{Instances, Maintenance, Obstacle, SnapshotPart, Verdict, is_delete, is_resume};
 
 impl Group {
     /// Returns the nodes that vote in a poll.
@@ -114,10 +114,30 @@ impl Leading<'_> {
         part: SnapshotPart<'_>,
     ) -> Result<Submitted, Refusal> {
         let declared = self.replica.state.module::<Instances>().load_growth(request.slot, command.routing_key(), part);
-        let (growth, body) = (self.check_room_with(shared, command, declared)?, [request.command]);
+        let growth = match self.check_room_with(shared, command, declared) {
+            // More memory would not help.
+            Err(Refusal::OutOfMemory { .. }) if !self.may_load(shared, request.slot, command) => {
+                return Ok(self.answer_obstacle(shared, request.token, &Obstacle::NotFrozen));
+            }
+            checked => checked?,
+        };
+        let body = [request.command];
         let entry = NewEntry::command(request.slot, &body, growth);
         let appended = self.append_write(shared, now, (request.token, request.level), &entry);
         Ok(appended.map_or(Submitted::LogFull, |_| Submitted::Taken))
+    }
+
+    /// Whether a `MACHINE.LOAD` may find its instance frozen, or is a retry.
+    fn may_load(&self, shared: &Shared, slot: Slot, load: &Command<'_>) -> bool {
+        let (state, key) = (&self.replica.state, load.routing_key());
+        let freezes =
+            |it: Command<'_>| Maintenance::of(&it.executed()) == Some(Maintenance::Freeze) && it.routing_key() == key;
+        let mut may_load =
+            state.module::<Instances>().is_frozen(slot, key) || state.is_spent(slot, self.replica.time, load);
+        self.replica.visit_from(&shared.pool, self.replica.applied.index.next(), |entry| {
+            may_load = may_load || Command::decode(entry.body()).is_ok_and(freezes);
+        });
+        may_load
     }
 }
 

@@ -117,7 +117,7 @@ impl Leading<'_> {
         Ok(self.leader.expiring)
     }
 
-    /// Appends the write that starts a journal, if its stream can take the records.
+    /// Appends the write that starts a journal, if its stream can take the records and has no other use.
     pub(super) fn submit_journal(
         &mut self,
         shared: &mut Shared,
@@ -125,11 +125,14 @@ impl Leading<'_> {
         (request, command): (&Request<'_>, Command<'_>),
         journal: OutputStream,
     ) -> Result<Submitted, Refusal> {
-        let callee = self.replica.state.module::<Instances>().callee(request.slot, command.routing_key());
-        if let Err(obstacle) = self.check_streams(shared, callee, &[journal]) {
+        let (state, streams) = (&self.replica.state, [journal]);
+        let instances = state.module::<Instances>();
+        let callee = instances.callee(request.slot, command.routing_key());
+        let checked = self.check_streams(shared, callee, &streams);
+        if let Err(obstacle) = checked.and_then(|_| instances.check_journal(state.keys(), callee, &streams[0].key)) {
             return Ok(self.answer_obstacle(shared, request.token, &obstacle));
         }
-        let submitted = self.submit_write(shared, now, request, command)?;
+        let submitted = self.submit_marked(shared, now, request, &command)?;
         self.leader.emissions.record_switch(self.replica.log.last());
         Ok(submitted)
     }

@@ -245,10 +245,27 @@ impl Leading<'_> {
             RequestKind::Maintenance => self.submit_maintenance(shared, now, request, classified),
             RequestKind::Release => self.submit_release(shared, now, request, *command),
             RequestKind::Session => self.submit_session(shared, now, request, *command),
-            RequestKind::Keys | RequestKind::Amended | RequestKind::Call | RequestKind::Quorum | RequestKind::Other => {
+            RequestKind::Amended => self.submit_marked(shared, now, request, command),
+            RequestKind::Keys | RequestKind::Call | RequestKind::Quorum | RequestKind::Other => {
                 self.submit_write(shared, now, request, *command)
             }
         }
+    }
+
+    /// Submits a write with the marks that say how leases apply to it.
+    #[inline]
+    pub(super) fn submit_marked(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: &Command<'_>,
+    ) -> Result<Submitted, Refusal> {
+        let Some(marked) = self.replica.state.with_fencing_marks(request.slot, shared.feature_version, command) else {
+            return self.submit_write(shared, now, request, *command);
+        };
+        let command = Command::decode(&marked).expect("encoded just now");
+        self.submit_write(shared, now, &Request { command: &marked, ..*request }, command)
     }
 
     #[cold]
@@ -266,7 +283,7 @@ impl Leading<'_> {
         } else if self.try_refuse_resume(shared, request, write.command) {
             Ok(Submitted::Taken)
         } else {
-            self.submit_write(shared, now, request, *write.command)
+            self.submit_marked(shared, now, request, write.command)
         }
     }
 
@@ -303,7 +320,7 @@ impl Leading<'_> {
         let mut decided = transaction::decided(command, verdict, limits);
         extension::revise_collections(&mut decided, shared.feature_version);
         let command = Command::decode(&decided).expect("encoded just now");
-        self.submit_write(shared, now, &Request { command: &decided, ..*request }, command)
+        self.submit_marked(shared, now, &Request { command: &decided, ..*request }, &command)
     }
 
     pub(in crate::group) fn submit_write(

@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 
 use super::MODULE;
 use super::instances::{Callee, Instances};
+use super::load::LoadError;
 use super::outbox::{Event, Outbox, OutputStream};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
@@ -88,6 +89,16 @@ pub(crate) enum Obstacle {
     WrongType(Vec<u8>),
     #[error("ERR output stream {} is a read-through key; use another key", .0.escape_ascii())]
     ReadThrough(Vec<u8>),
+    #[error("ERR output stream {} is the key of a journal; end that with MACHINE.JOURNAL ... OFF", .0.escape_ascii())]
+    OutputIsJournal(Vec<u8>),
+    #[error("ERR {} is an output stream of an instance; give the journal a key of its own", .0.escape_ascii())]
+    JournalIsOutput(Vec<u8>),
+    #[error("ERR {} holds the journal of another instance; give this one a key of its own", .0.escape_ascii())]
+    OtherJournal(Vec<u8>),
+    #[error("ERR {} has entries that are no journal records; delete it, or use another key", .0.escape_ascii())]
+    OtherEntries(Vec<u8>),
+    #[error("{}", LoadError::NotFrozen)]
+    NotFrozen,
     #[error("ERR an event of the instance needs a log entry of {0} bytes; raise limits.value_max")]
     LongEvent(usize),
     #[error("ERR output streams need feature version 5; run `quorate upgrade finalize`")]

@@ -403,6 +403,11 @@ impl Instance {
         cached.unwrap_or_else(|| object.definition.output_streams(self.head.version, key))
     }
 
+    /// Whether `stream` is one of those.
+    pub(super) fn declares(&self, key: &[u8], stream: &[u8]) -> bool {
+        self.streams_of(key).iter().any(|declared| declared.key == stream)
+    }
+
     pub(super) fn outbox(&self) -> &Outbox {
         &self.extension.outbox
     }

@@ -31,7 +31,7 @@ use crate::machine::descriptor::UNKNOWN;
 use crate::machine::extension::Encoded;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::key_clock::KeyClock;
-use crate::machine::keys::kv::Garbage;
+use crate::machine::keys::kv::{Garbage, digest_of_key};
 use crate::machine::keys::precopy::Trackers;
 use crate::machine::leases::lease::At;
 use crate::machine::module::{Append, Context, ModuleState};
@@ -80,6 +80,8 @@ struct Index {
     /// In Unix time, so that a step of the clock changes nothing here.
     wall_due: BTreeSet<(u64, Name)>,
     with_events: BTreeSet<Name>,
+    /// Those that have a journal, by the digest of its key.
+    by_journal: BTreeSet<(u64, Name)>,
     /// No set is empty.
     by_standing: FlatMap<Standing, BTreeSet<Name>>,
     disputed: BTreeSet<Name>,
@@ -93,6 +95,8 @@ struct Summary {
     due: Option<LogTime>,
     wall_due: Option<u64>,
     has_events: bool,
+    /// The digest of its journal's key.
+    journal: Option<u64>,
     standing: Option<Standing>,
     is_disputed: bool,
 }
@@ -479,6 +483,7 @@ impl Summary {
             due: instance.due(),
             wall_due: instance.wall_due(),
             has_events: !instance.outbox().is_empty(),
+            journal: instance.journal_stream().map(|stream| digest_of_key(&stream.key)),
             standing: Some(instance.standing()),
             is_disputed: instance.is_disputed(),
         }
@@ -511,6 +516,10 @@ impl Index {
         if old.wall_due != new.wall_due {
             old.wall_due.map(|due| self.wall_due.remove(&(due, name())));
             new.wall_due.map(|due| self.wall_due.insert((due, name())));
+        }
+        if old.journal != new.journal {
+            old.journal.map(|digest| self.by_journal.remove(&(digest, name())));
+            new.journal.map(|digest| self.by_journal.insert((digest, name())));
         }
         if new.is_disputed && !old.is_disputed {
             self.disputed.insert(name());

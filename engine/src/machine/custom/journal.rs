@@ -23,6 +23,8 @@ use super::outbox::{Outbox, OutputStream};
 
 /// The fields of a stream entry whose values, joined, are a record. The others repeat parts of it as text.
 pub const FIELDS: [&str; 2] = ["record", "input"];
+/// The first fields of every stream entry, even that of a record which was too long for the log.
+pub(super) const LEADING_FIELDS: [&str; 2] = ["entry", "time"];
 /// Stands in a file for a record that was too long for the log. Its stream entry lacks the [`FIELDS`].
 pub const SHORTENED: &[u8] = b"-";
 
@@ -58,8 +60,8 @@ impl Journal {
         if record.has_input || outbox.used_bytes() <= PENDING_BYTES_MAX {
             let (entry, mut time) = (record.entry().to_string(), NumBuffer::new());
             let fields = [
-                ("entry", entry.as_bytes()),
-                ("time", (record.wall_ns / 1_000_000).format_into(&mut time).as_bytes()),
+                (LEADING_FIELDS[0], entry.as_bytes()),
+                (LEADING_FIELDS[1], (record.wall_ns / 1_000_000).format_into(&mut time).as_bytes()),
                 ("user", record.user.unwrap_or_default().as_bytes()),
                 (FIELDS[1], record.input),
                 (FIELDS[0], encoded.as_slice()),

@@ -372,8 +372,8 @@ pub(in crate::machine) trait Steps {
         None
     }
 
-    /// Whether a lease, or the request's fencing token, would refuse a write to `key`.
-    fn is_fenced(&self, _key: &[u8]) -> bool {
+    /// Whether a lease, or the request's fencing token, would refuse a write.
+    fn is_fenced(&self, _write: &Command<'_>) -> bool {
         false
     }
 

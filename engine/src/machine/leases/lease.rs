@@ -35,6 +35,7 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op};
 use crate::machine::database;
 use crate::machine::descriptor::Fencing;
+use crate::machine::extension::Extension;
 use crate::machine::keys::key::Key;
 use crate::machine::table::{Record, Table, numbers};
 
@@ -311,7 +312,8 @@ pub(in crate::machine) fn check(
     command: &Command<'_>,
 ) -> Result<(), Fenced> {
     let descriptor = command.descriptor();
-    match descriptor.fencing {
+    let is_optional = Extension::of(command).is_some_and(|extension| extension.has_optional_token());
+    match if is_optional { Fencing::Optional } else { descriptor.fencing } {
         Fencing::Required if database::is_flush(command) => check_key(leases, at, fence, command.key),
         Fencing::Required => descriptor.keys.of(command).try_for_each(|key| check_key(leases, at, fence, key)),
         Fencing::Optional if fence.is_some() => check_key(leases, at, fence, command.key),

@@ -62,6 +62,8 @@ impl<'a> Command<'a> {
         let has_mark = Extension::of(&command)
             .is_some_and(|it| it.is_identifying() || it.is_unwatched() || it.reply_limit().is_some());
         let own = if has_mark || collections::is_long(&command) { own.max(FeatureVersion::V6) } else { own };
+        let has_optional_token = Extension::of(&command).is_some_and(|it| it.has_optional_token());
+        let own = if has_optional_token { own.max(FeatureVersion::V7) } else { own };
         let of_nested = |it: Self| if database::is_listing(&it) { FeatureVersion::V4 } else { it.min_version() };
         command.nested().map(of_nested).fold(own, Ord::max)
     }

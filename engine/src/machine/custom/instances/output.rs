@@ -35,7 +35,16 @@ impl<'a> Callee<'a> {
         self.instance.is_some()
     }
 
-    /// Returns the streams that a call may append to. Allocates only for a journal, or before the instance has run that version.
+    pub(super) fn has_journal(self) -> bool {
+        self.instance.is_some_and(|instance| instance.journal_stream().is_some())
+    }
+
+    pub(super) fn has_written_to(self, stream: &[u8]) -> bool {
+        self.outbox().is_some_and(|outbox| outbox.knows(stream))
+    }
+
+    /// Returns the streams that a call may append to, with the journal last. Allocates only for a journal, or before the instance
+    /// has run that version.
     pub(crate) fn streams(self, machine: &Definition, version: u32) -> Arc<[OutputStream]> {
         let Self { key, instance, .. } = self;
         let cached = instance.and_then(|instance| instance.cached_streams(machine.name, version));
@@ -58,6 +67,24 @@ impl Instances {
         Callee { slot, key, instance: self.get(slot, key) }
     }
 
+    /// Whether a slot has too many instances to look at each for a write.
+    pub(in crate::machine) fn is_crowded(&self, slot: Slot) -> bool {
+        self.slots.get(&slot).is_some_and(|instances| instances.len() > SEARCHED_LEN_MAX)
+    }
+
+    /// Whether a stream is an output stream or the journal of an instance, or has been one.
+    pub(in crate::machine) fn writes_to(&self, slot: Slot, stream: &[u8]) -> bool {
+        let Some(instances) = self.slots.get(&slot) else { return false };
+        // Most streams have the key of their instance and a suffix, so the search begins just before the stream's key.
+        let before = instances.range::<[u8], _>((Bound::Unbounded, Bound::Included(stream))).rev();
+        let after = instances.range::<[u8], _>((Bound::Excluded(stream), Bound::Unbounded));
+        before.chain(after).any(|(key, instance)| {
+            instance.outbox().knows(stream)
+                || instance.journal_stream().is_some_and(|journal| journal.key == stream)
+                || instance.declares(key.as_bytes(), stream)
+        })
+    }
+
     /// Whether some outbox may have events for `stream`.
     pub(in crate::machine) fn has_events_for(&self, slot: Slot, stream: &[u8]) -> bool {
         let outboxes = self.outboxes_from(Bound::Included((slot, Key::new(b""))));
@@ -66,7 +93,7 @@ impl Instances {
 
     /// Returns the key and outbox of the only instance that has had events for `stream`, unless its state is in doubt.
     pub(in crate::machine::custom) fn only_writer(&self, slot: Slot, stream: &[u8]) -> Option<(&[u8], &Outbox)> {
-        let instances = self.slots.get(&slot).filter(|instances| instances.len() <= SEARCHED_LEN_MAX)?;
+        let instances = self.slots.get(&slot).filter(|_| !self.is_crowded(slot))?;
         let writers = instances.iter().filter(|(_, instance)| instance.outbox().knows(stream));
         let (key, instance) = Itertools::exactly_one(writers).ok()?;
         let is_sound = matches!(instance.standing(), Standing::Running { .. }) && !instance.is_disputed();

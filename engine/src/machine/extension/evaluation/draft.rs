@@ -642,7 +642,7 @@ impl Evaluation<'_> {
     /// Executes a write whose keys are copied, and keeps it if it has changed one (I2).
     fn execute(&mut self, stamped: &[u8], answer: &mut AnswerSink<'_>) {
         let write = Command::decode(stamped).expect("encoded by `stamped`");
-        let fenced = self.scope.state.check_fence(self.at, self.fence, &write).err();
+        let fenced = self.fenced(&write);
         let growth = growth_max(&write);
         let is_over = growth > 0 && self.progress.growth + growth > self.scope.limits.growth_bytes;
         let needs_removals = is_over && !only_drains(&write);
@@ -680,6 +680,14 @@ impl Evaluation<'_> {
                 None => push_item(&mut self.result.writes, stamped),
             }
         }
+    }
+
+    /// Returns why a lease, or the request's fencing token, refuses a write.
+    fn fenced(&self, write: &Command<'_>) -> Option<String> {
+        let Scope { state, version, .. } = *self.scope;
+        let needs_no_token =
+            || self.fence.is_none() && version >= FeatureVersion::V7 && state.consumes_output(self.at.slot, write);
+        state.check_fence(self.at, self.fence, write).err().filter(|_| !needs_no_token())
     }
 
     /// Whether a write that does not fit may run for now. The end of the request checks that enough was removed.
@@ -742,8 +750,8 @@ impl Steps for Evaluation<'_> {
         Some(self.scope.wall_clock_ns / 1_000_000)
     }
 
-    fn is_fenced(&self, key: &[u8]) -> bool {
-        self.scope.state.check_fence(self.at, self.fence, &Command::new(Op::Set, key)).is_err()
+    fn is_fenced(&self, write: &Command<'_>) -> bool {
+        self.fenced(write).is_some()
     }
 
     fn remaining_ns(&self, deadline: LogTime) -> i64 {

@@ -310,7 +310,8 @@ fn read(steps: &mut dyn Steps, command: &Command<'_>, answer: &mut AnswerSink<'_
             seen_ms.is_some_and(|seen_ms| (0..SEEN_LAG_MS).contains(&now_ms.saturating_sub(seen_ms)))
         };
         // Only its write tells a consumer that it has lost the lease.
-        if id != b">" || own.peek().is_some() || !lagging_at.is_some_and(is_recent) || steps.is_fenced(key) {
+        let is_fenced = || steps.is_fenced(&build(DELIVER, [key]).command());
+        if id != b">" || own.peek().is_some() || !lagging_at.is_some_and(is_recent) || is_fenced() {
             wanted.push((key, id, own.peek().map_or(0, |size| size + key.len() + OVERHEAD_BYTES)));
             sizes.push(own);
         }

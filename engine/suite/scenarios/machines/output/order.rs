@@ -6,7 +6,7 @@ use quorate_engine::sync::lines::Read;
 use quorate_engine::testing::collections::command;
 
 use super::*;
-use crate::support::{Calls, fencing_token, items, lease, ns, set};
+use crate::support::{Calls, fencing_token, grant, items, lease, ns, set};
 
 fn transaction_of(write: &Command<'_>) -> Encoded {
     let mut transaction = Transaction::default();
@@ -237,5 +237,18 @@ fn the_reader_of_an_embedded_cluster_does_not_find_that_stream_missing() {
         call(&mut cluster, "1");
         assert_eq!(reader.read(STREAM, &mut Vec::new()), Read::Elsewhere);
         cluster.execute(Command::new(Op::Flush, b""));
+    }
+}
+
+#[test]
+fn a_consumer_group_behind_a_grant_needs_no_token_from_feature_version_7() {
+    for (version, expected) in [(FeatureVersion::V6, "LEASEREQUIRED"), (FeatureVersion::V7, "OK")] {
+        let mut cluster = start_with(config(), version);
+        call(&mut cluster, "1");
+        cluster.submit(grant(b"k", b"handler", 60_000));
+        let answer = run(&mut cluster, "xgroup|create {k}:out g 0");
+        assert!(answer.starts_with(expected), "version {version}: {answer}");
+        cluster.run_for(5);
+        cluster.check();
     }
 }

@@ -258,7 +258,8 @@ impl<'a> Source<'a> {
 }
 
 fn is_transient(error: &AskError) -> bool {
-    error.is_crowded() || !is_refused_with(error, &["ERR", "WRONGTYPE", "NOPERM", "NOAUTH", "WRONGPASS", LEASED])
+    let is_crowded = matches!(error, AskError::Refused { text, .. } if text == "ERR max number of clients reached");
+    is_crowded || !is_refused_with(error, &["ERR", "WRONGTYPE", "NOPERM", "NOAUTH", "WRONGPASS", LEASED])
 }
 
 fn is_refused_with(error: &AskError, codes: &[&str]) -> bool {

@@ -94,6 +94,20 @@ pub(in crate::machine) fn is_of_consumer_group(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| consumer_groups::SPECS.iter().any(|other| other.name == spec.name))
 }
 
+pub(in crate::machine) fn is_trim(command: &Command<'_>) -> bool {
+    spec_of(command).is_some_and(|spec| spec.name == "xtrim")
+}
+
+/// Whether it is a write that the readers of a stream make: that of a consumer group, or a trim.
+pub(in crate::machine) fn is_consumption(command: &Command<'_>) -> bool {
+    command.op.is_write() && (is_of_consumer_group(command) || is_trim(command))
+}
+
+/// Returns the name of each field of a stream's last entry, or `None` if the key holds no entry.
+pub(in crate::machine) fn last_fields<'a>(keys: &'a Kv, slot: Slot, stream: &[u8]) -> Option<Vec<&'a [u8]>> {
+    Stream::of(collection_in(keys, (slot, stream), KIND).ok()?).last_fields()
+}
+
 pub(crate) fn is_acknowledgement(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| spec.name == "xack")
 }

@@ -120,6 +120,12 @@ impl<'a> Stream<'a> {
         Some([id_at(self.entries().next())?, id_at(self.entries().next_back())?])
     }
 
+    /// Returns the name of each field of the last entry.
+    pub(crate) fn last_fields(self) -> Option<Vec<&'a [u8]>> {
+        let (flag, pairs) = self.records.at(self.entries().next_back()?)?.1.split_first()?;
+        Some(Records::new(if *flag == 1 { self.usual_fields } else { pairs }).map(|(field, _)| field).collect())
+    }
+
     pub(crate) fn write_entry(self, id: StreamId, value: &[u8], answer: &mut AnswerSink<'_>) {
         let (has_usual_fields, pairs) = value.split_first().map_or((false, value), |(flag, pairs)| (*flag == 1, pairs));
         let mut usual_fields = Records::new(if has_usual_fields { self.usual_fields } else { b"" });
