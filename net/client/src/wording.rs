@@ -72,6 +72,10 @@ const TEXTS: &[(&str, &str)] = &[
         "ERR no custom state machine is installed; only an embedding program can supply one",
     ),
     (
+        "LEASEREQUIRED {}: a write needs the token of that lease (LEASE.USE resource token, or SET … FENCE token)",
+        "LEASEREQUIRED {}: a write needs the token of that lease; send it as REQUEST.RUN key FENCE token DO command",
+    ),
+    (
         "LEASEREQUIRED {} is protected, and nobody has its lease: ask for it (LEASE.GRANT)",
         "LEASEREQUIRED {} is protected and not leased; acquire the lease with LEASE.GRANT",
     ),

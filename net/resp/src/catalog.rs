@@ -3,7 +3,7 @@
 use std::sync::{LazyLock, OnceLock};
 
 use super::name_map::NameMap;
-use super::table::{self, CommandId, CommandRow, CommandSpec, Unresolved};
+use super::table::{self, CommandId, CommandRow, CommandSpec, Misplaced, Unresolved};
 use super::{Args, docs};
 
 /// Top-level commands, each with all of its subcommands.
@@ -59,7 +59,19 @@ impl Catalog {
         Self { commands, by_name, get, set, specs_without_id: OnceLock::new() }
     }
 
-    /// Finds the row of a request, which is not empty, and checks its number of arguments.
+    /// [Resolves](Catalog::resolve) what a client or script has sent, and refuses a write that would take an option for data.
+    /// Behind the `DO` of `REQUEST.RUN`, such words are meant as data.
+    #[inline]
+    pub fn resolve_request(&self, args: Args<'_>) -> Resolved {
+        match self.resolve(args) {
+            Ok(row) | Err(Unresolved::Arity(row)) if let Some(misplaced) = Misplaced::find(row, args) => {
+                Err(Unresolved::Misplaced(misplaced))
+            }
+            resolved => resolved,
+        }
+    }
+
+    /// Finds the row of a command, which is not empty, and checks its number of arguments.
     #[inline]
     pub fn resolve(&self, args: Args<'_>) -> Resolved {
         let command = match args.first().expect("an empty request is not looked up") {

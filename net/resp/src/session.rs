@@ -189,7 +189,7 @@ impl Session {
         if args.is_empty() {
             return Outcome::Answered;
         }
-        match self.dispatch_resolved(self.catalog.resolve(args), args, view, out) {
+        match self.dispatch_resolved(self.catalog.resolve_request(args), args, view, out) {
             ControlFlow::Break(outcome) => outcome,
             ControlFlow::Continue(Forward { row, is_reply_wanted, is_tracked }) => {
                 Outcome::Forward { spec: self.catalog.spec(row), is_reply_wanted, is_tracked }

@@ -20,6 +20,7 @@ mod key_search;
 mod keys;
 mod leases;
 mod machines;
+mod misplaced;
 #[doc(hidden)]
 pub mod needs;
 mod ours;
@@ -42,6 +43,8 @@ pub use argument::{Argument, ArgumentKind};
 pub use bits::{Categories, Flags, KeyFlags};
 pub use ids::CommandId;
 pub(crate) use key_search::KeySearch;
+#[doc(hidden)]
+pub use misplaced::{Misplaced, WriteOption};
 pub(crate) use refused::explain;
 #[doc(hidden)]
 pub use refused::is_missing;
@@ -67,7 +70,7 @@ pub fn resolve(args: Args<'_>) -> Result<&'static CommandSpec, Reject> {
     BASE.resolve(args).map(|row| BASE.spec(row)).map_err(|unresolved| match unresolved {
         Unresolved::Name(reject) => reject,
         Unresolved::Subcommand(row) => Reject::UnknownSubcommand(BASE.spec(row)),
-        Unresolved::Arity(row) => Reject::Arity(BASE.spec(row)),
+        Unresolved::Arity(row) | Unresolved::Misplaced(Misplaced { row, .. }) => Reject::Arity(BASE.spec(row)),
     })
 }
 
@@ -203,6 +206,8 @@ pub enum Unresolved {
     /// This container has no such subcommand.
     Subcommand(&'static CommandRow),
     Arity(&'static CommandRow),
+    /// Only from [`Catalog::resolve_request`](crate::catalog::Catalog::resolve_request).
+    Misplaced(Misplaced),
 }
 
 impl Unresolved {
@@ -215,6 +220,7 @@ impl Unresolved {
             Self::Name(reject) => reject.write(args, out),
             Self::Subcommand(row) => write_unknown_subcommand(row.name, args, out),
             Self::Arity(row) => write_arity(row.group, &row.syntax(), out),
+            Self::Misplaced(misplaced) => out.error_args(format_args!("{misplaced}")),
         }
     }
 }

@@ -200,10 +200,14 @@ pub fn split_trailing_ack(args: Args<'_>) -> (Args<'_>, Option<&[u8]>) {
     let (Some(word), Some(level)) = (args.get(option), args.get(option + 1)) else {
         return (args, None);
     };
-    if word.eq_ignore_ascii_case(b"ACK") && ACK_LEVELS.iter().any(|known| known.eq_ignore_ascii_case(level)) {
+    if word.eq_ignore_ascii_case(b"ACK") && is_ack_level(level) {
         return (args.take(option), Some(level));
     }
     (args, None)
+}
+
+pub(super) fn is_ack_level(word: &[u8]) -> bool {
+    ACK_LEVELS.iter().any(|known| known.eq_ignore_ascii_case(word))
 }
 
 /// A command with its arguments, as help shows it.

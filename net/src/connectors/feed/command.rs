@@ -13,7 +13,7 @@ pub(crate) use planned::{Planned, Words};
 use quorate_resp::Args;
 use quorate_resp::parse::split_quoted;
 use quorate_resp::plan::PlanError;
-use quorate_resp::table::{CommandRow, Group};
+use quorate_resp::table::{CommandRow, Group, Unresolved};
 use quorate_server::cpu::commands::CATALOG;
 
 use super::error::{TemplateProblem, shown};
@@ -43,6 +43,10 @@ impl CommandTemplate {
         let mut template =
             Self { words, keys: Vec::new(), may_spell_ack: false, is_idempotent: true, has_own_id: false };
         let sample = template.sample(|_| 1);
+        // Only the template can be meant as an option. Rows that spell one are data.
+        if let Err(Unresolved::Misplaced(misplaced)) = sample.with_args(|args| CATALOG.resolve_request(args)) {
+            return Err(misplaced.to_string().trim_start_matches("ERR ").to_owned());
+        }
         if let Some(planned) = template.check(&sample).map_err(|problem| template.explain(&sample, &problem))? {
             (template.is_idempotent, template.has_own_id) = (planned.is_idempotent, planned.own_id.is_some());
         }

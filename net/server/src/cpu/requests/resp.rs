@@ -177,7 +177,7 @@ impl Handler<'_> {
                 Parsed::Complete { consumed } if parser.args(rest).is_empty() => *start += consumed,
                 Parsed::Complete { consumed } => {
                     let args = parser.args(rest);
-                    let resolved = resp.session.catalog().resolve(args);
+                    let resolved = resp.session.catalog().resolve_request(args);
                     let plain = resolved
                         .ok()
                         .filter(|row| row.is_plain() && *is_plain.get_or_insert_with(|| self.begin_plain()));

@@ -7,7 +7,8 @@ use quorate_engine::cold::ColdSort as _;
 use quorate_engine::flat::FlatSet;
 use quorate_engine::machine::database::Database;
 use quorate_engine::slots::{SLOT_COUNT, crc16, hash_tag};
-use redis::{Cmd, Connection, ProtocolVersion, ToRedisArgs, Value};
+use quorate_resp::table::WriteOption;
+use redis::{Arg, Cmd, Connection, ProtocolVersion, ToRedisArgs, Value};
 
 use super::address::{Address, Host};
 use super::fault::Fault;
@@ -43,6 +44,8 @@ struct Node {
 /// A command on one key.
 pub(super) struct Request {
     slot: u16,
+    /// The position of the key in `command`.
+    key_at: usize,
     command: Cmd,
 }
 
@@ -205,7 +208,8 @@ impl Server {
         let (mut pipelines, mut order) = (vec![Vec::new(); self.nodes.len()], Vec::new());
         for (index, request) in requests.iter().enumerate() {
             let node = self.node_of(request.slot);
-            request.command.write_packed_command(&mut pipelines[node]);
+            let quoted = self.is_quorate().then(|| request.quoted()).flatten();
+            quoted.as_ref().unwrap_or(&request.command).write_packed_command(&mut pipelines[node]);
             order.push(node);
             if pipelines[node].len() >= PIPELINE_BYTES || index + 1 == requests.len() {
                 replies.extend(self.exchange(database, &pipelines, &order)?);
@@ -239,7 +243,7 @@ impl Server {
 
     /// Sends requests on one key as a transaction. They must all succeed.
     pub(super) fn run_atomically(&mut self, database: i64, requests: &[Request]) -> Result<(), Fault> {
-        let bare = |name| Request { slot: requests[0].slot, command: redis::cmd(name) };
+        let bare = |name| Request { slot: requests[0].slot, key_at: 0, command: redis::cmd(name) };
         // By itself, because the others would take effect one by one if it were refused.
         self.call(database, bare("MULTI"))?;
         let executed = self.run_all(database, requests).and_then(|()| self.call(database, bare("EXEC")));
@@ -401,13 +405,25 @@ impl Request {
         for word in name.split(' ') {
             command.arg(word);
         }
+        let key_at = command.args_iter().len();
         command.arg(key);
-        Self { slot: crc16(hash_tag(key)) % SLOT_COUNT, command }
+        Self { slot: crc16(hash_tag(key)) % SLOT_COUNT, key_at, command }
     }
 
     pub(super) fn arg(mut self, argument: impl ToRedisArgs) -> Self {
         self.command.arg(argument);
         self
+    }
+
+    /// Returns it within a `REQUEST.RUN` if its data ends like an option. Quorate refuses such a write anywhere else.
+    fn quoted(&self) -> Option<Cmd> {
+        let words = || self.command.args_iter().map(|arg| if let Arg::Simple(word) = arg { word } else { &[][..] });
+        let mut ending = words().skip(words().len().checked_sub(2).filter(|at| *at > self.key_at)?);
+        WriteOption::of(ending.next()?, ending.next()?)?;
+        let mut quoted = redis::cmd("REQUEST.RUN");
+        quoted.arg(words().nth(self.key_at)?).arg("DO");
+        words().for_each(|word| _ = quoted.arg(word));
+        Some(quoted)
     }
 }
 

@@ -248,15 +248,17 @@ impl Dispatcher<'_> {
         reply: &mut Encoder<'_, Vec<u8>>,
     ) -> Result<Option<Shape>, String> {
         let database = self.scratch.parts.database;
-        let row = CATALOG.resolve(args).map_err(|unresolved| match unresolved {
+        let row = CATALOG.resolve_request(args).map_err(|unresolved| match unresolved {
             _ if let Some(refused) = database.and_then(|_| Refused::of_request(None, args)) => refused.to_string(),
             Unresolved::Arity(_) => "ERR Wrong number of args calling Redis command from script".to_owned(),
+            Unresolved::Misplaced(misplaced) => misplaced.to_string(),
             Unresolved::Name(Reject::NotSupported(family)) => {
                 format!("ERR {} is not supported: {}", args[0].escape_ascii(), family.instead)
             }
             _ => "ERR Unknown Redis command called from script".to_owned(),
         })?;
-        if row.flags.contains(Flags::NOSCRIPT) || row.name == run::NAME {
+        let nested = (row.name == run::NAME).then(|| run::write_in(args)).flatten();
+        if nested.map_or(row, |(write, _)| write).flags.contains(Flags::NOSCRIPT) {
             return Err(NOT_ALLOWED.to_owned());
         }
         let is_checked = match &self.user {
