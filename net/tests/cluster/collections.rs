@@ -4,7 +4,7 @@ mod bad_input;
 mod blocking;
 mod bounds;
 mod every_command;
-mod examples;
+pub(crate) mod examples;
 mod key_names;
 mod libraries;
 mod long_scripts;
@@ -20,7 +20,7 @@ use crate::transactions::{check, run, show};
 const ALL: [u16; 3] = [1, 2, 3];
 
 /// Returns the contents of each key, without idle times.
-fn contents(client: &mut Resp, keys: &[String]) -> Vec<String> {
+pub(crate) fn contents(client: &mut Resp, keys: &[String]) -> Vec<String> {
     let types: Vec<String> = client.pipeline(keys.iter().map(|key| vec!["TYPE", key])).iter().map(show).collect();
     let reads = |kind: &str| -> &'static [&'static str] {
         match kind {

@@ -87,6 +87,7 @@ mod resp;
 mod restored_core;
 mod returning;
 mod rolling_restart;
+mod rules;
 mod safe_writes;
 mod second_founding;
 mod security;

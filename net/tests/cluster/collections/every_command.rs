@@ -1,4 +1,5 @@
-//! Every command that the node lists for collections and scripts works with each feature that concerns keys.
+//! Every command that the node lists for collections and scripts works with each feature that concerns keys. `rules` crosses
+//! the same examples with leases, `WATCH`, access rules and the memory limit.
 //!
 //! An example first runs plainly, which shows the keys that it changes. Each feature then gets a fresh copy of the fixture.
 
@@ -7,7 +8,7 @@ use std::fmt::Debug;
 
 use super::examples::{self, FIXTURE, KEYS, SCRIPTS};
 use super::*;
-use crate::leases::{field, granted};
+use crate::leases::field;
 
 type Outcome = Result<(), String>;
 
@@ -111,37 +112,11 @@ impl<'a> Case<'a> {
     }
 
     fn transaction(&mut self) -> Outcome {
-        let mut watchers = Vec::new();
-        for key in self.named() {
-            let mut watcher = self.cluster.connect(3);
-            watcher.ask(&["WATCH", &self.tagged(key)]);
-            watchers.push((key, watcher));
-        }
-        self.succeeds("WATCH @text; MULTI; _; EXEC", "OK OK [_]")?;
-        // The watch of a missing key may abort without a change.
-        watchers.retain(|(key, _)| *key != "@new" || self.is_write());
-        // As in Valkey, the bookkeeping of a stream ends no watch.
-        let names = ["XACK", "XAUTOCLAIM", "XCLAIM", "XGROUP", "XREADGROUP", "XSETID"];
-        let is_watched = !names.iter().any(|name| self.line.starts_with(name));
-        watchers.iter_mut().try_for_each(|(key, watcher)| {
-            let is_aborted = run(watcher, &self.tagged("MULTI; EXISTS @text; EXEC")) == "OK nil";
-            same((*key, is_aborted), (*key, is_watched && self.changed().contains(key)))
-        })
+        self.succeeds("WATCH @text; MULTI; _; EXEC", "OK OK [_]")
     }
 
     fn aborted_transaction(&mut self) -> Outcome {
         self.is_refused("WATCH @text; SET @text v; MULTI; _; EXEC", "OK OK OK nil")
-    }
-
-    fn fencing(&mut self) -> Outcome {
-        let resource = self.tag.trim_matches(['{', '}']).to_owned();
-        let token = granted(&self.cluster.connect(1).ask(&["LEASE.GRANT", &resource, "holder", "EX", "600"]));
-        if !self.is_write() {
-            return self.succeeds("_", "_");
-        }
-        self.is_refused("_", "-LEASEREQUIRED")?;
-        self.is_refused(&format!("LEASE.USE {resource} 0-1; _"), "OK -FENCED")?;
-        self.succeeds(&format!("LEASE.USE {resource} {token}; _"), "OK _")
     }
 
     fn request_id(&mut self) -> Outcome {
@@ -150,16 +125,6 @@ impl<'a> Case<'a> {
             (true, true) => self.is_refused("REQUEST.RUN @ ID once DO _", "-ERR"),
             (true, false) => self.succeeds("REQUEST.RUN @ ID once DO _; REQUEST.RUN @ ID once DO _", "_ _"),
         }
-    }
-
-    fn permissions(&mut self) -> Outcome {
-        let lacking = self.named().into_iter().map(|key| format!("without-{}", &key[1..]));
-        for user in lacking.chain(self.is_write().then(|| "reader".to_owned())) {
-            same(self.run(&format!("AUTH {user} pw; {}; AUTH all pw", self.line)).as_str(), "OK -NOPERM OK")?;
-        }
-        same(&self.contents(), &self.before)?;
-        let user = if self.is_write() || self.line.starts_with("EVAL") { "all" } else { "reader" };
-        self.succeeds(&format!("AUTH {user} pw; _"), "OK _")
     }
 
     /// A read is tracked, and a write invalidates.
@@ -194,19 +159,6 @@ impl<'a> Case<'a> {
         let stream = self.cluster.connect(1).ask(&["XRANGE", &self.tagged("log:0:@"), &next, "+"]);
         same(items(&stream).iter().map(|entry| show(&field(&items(entry)[1], "key"))).collect(), expected)
     }
-
-    fn memory_limit(&mut self) -> Outcome {
-        let may_grow = self.run(&format!("COMMAND INFO {}", name_of(self.line))).contains("denyoom");
-        if self.line.contains("NEW") {
-            return self.is_refused(&self.line.replace("NEW", &"v".repeat(5_000)), "-OOM");
-        }
-        // What stores little may still fit.
-        if may_grow || ["RENAME", "SMOVE"].iter().any(|name| self.line.starts_with(name)) {
-            let expected = if self.run(self.line) == "-OOM" { self.before.clone() } else { self.after.clone() };
-            return same(self.contents(), expected);
-        }
-        self.succeeds("_", "_")
-    }
 }
 
 fn name_of(line: &str) -> String {
@@ -227,23 +179,11 @@ fn assert_all_have_examples(client: &mut Resp) {
     assert_eq!(names.symmetric_difference(&covered).collect::<Vec<_>>(), [""; 0]);
 }
 
-fn create_users(cluster: &Cluster) {
-    let without = |key: &str| {
-        let others = KEYS.iter().filter(|other| **other != key).map(|other| other.replace('@', "~*}"));
-        format!("without-{} {}", &key[1..], others.collect::<Vec<_>>().join(" "))
-    };
-    for user in KEYS.map(without).into_iter().chain(["reader %R~*".to_owned(), "all ~*".to_owned()]) {
-        check(&mut cluster.connect(2), &[(&format!("ACL SETUSER {user} on >pw +@all"), "OK")]);
-    }
-    until("the node knows the users", || (run(&mut cluster.connect(2), "AUTH all pw") == "OK").then_some(()));
-}
-
 #[test]
-fn works_with_expiry_transactions_fencing_request_ids_permissions_tracking_and_change_feeds() {
+fn works_with_expiry_transactions_request_ids_tracking_and_change_feeds() {
     // The log of group 0 must have the changes of every example.
     let cluster = Cluster::start(&Shape::three().partitions(1));
     assert_all_have_examples(&mut cluster.connect(2));
-    create_users(&cluster);
     let mut wrong = Vec::new();
     for (number, example) in examples::all().enumerate() {
         let mut case = Case::new(&cluster, 2, number, example);
@@ -253,11 +193,9 @@ fn works_with_expiry_transactions_fencing_request_ids_permissions_tracking_and_c
             ("expiry", Case::treats_expired_keys_as_missing),
             ("transaction", Case::transaction),
             ("aborted transaction", Case::aborted_transaction),
-            ("fencing", Case::fencing),
             ("request id", Case::request_id),
             ("tracking", Case::tracking),
             ("changes", Case::changes),
-            ("permissions", Case::permissions),
         ] {
             case.retag();
             case.run(FIXTURE);
@@ -266,26 +204,4 @@ fn works_with_expiry_transactions_fencing_request_ids_permissions_tracking_and_c
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
     cluster.assert_equal(&ALL);
-}
-
-#[test]
-fn reads_and_removals_work_at_the_memory_limit_and_growth_is_refused() {
-    let cluster = Cluster::start(&Shape::one().set_text("node", "memory_max", "2 MiB"));
-    let mut cases: Vec<Case<'_>> =
-        examples::all().enumerate().map(|(number, example)| Case::new(&cluster, 1, number, example)).collect();
-    for case in &mut cases {
-        case.retag();
-        case.run(FIXTURE);
-    }
-    let (mut filler, mut count, mut wrong) = (cluster.connect(1), 0, Vec::new());
-    for case in &mut cases {
-        for value in ["v".repeat(10_000), "v".to_owned()] {
-            while !filler.ask(&["SET", &format!("filler{count}"), &value]).is_error("OOM") {
-                count += 1;
-                assert!(count < 100_000, "memory is never full");
-            }
-        }
-        wrong.extend(case.memory_limit().err().map(|why| format!("{}: {why:.300}", case.line)));
-    }
-    assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }

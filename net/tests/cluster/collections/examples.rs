@@ -1,18 +1,18 @@
 //! One example of each command, with its reply. `@` stands for a hash tag.
 
 /// What the keys hold before an example runs.
-pub(super) const FIXTURE: &str = "SADD @s a b; SADD @s2 b; ZADD @z 1 a 2 b; ZADD @z2 5 b; RPUSH @l a b; SET @text v; \
+pub(crate) const FIXTURE: &str = "SADD @s a b; SADD @s2 b; ZADD @z 1 a 2 b; ZADD @z2 5 b; RPUSH @l a b; SET @text v; \
     XADD @x 1-0 f a; XADD @x 2-0 f b; XGROUP CREATE @x g 0; XREADGROUP GROUP g ann COUNT 1 STREAMS @x >";
 
 /// The keys of the fixture, and one that is missing.
 pub(super) const KEYS: [&str; 8] = ["@s", "@s2", "@z", "@z2", "@l", "@text", "@x", "@new"];
 
 /// What `EVALSHA` and `EVALSHA_RO` run.
-pub(super) const SCRIPTS: [&str; 2] =
+pub(crate) const SCRIPTS: [&str; 2] =
     ["return(redis.call('rpush',KEYS[1],ARGV[1]))", "return(redis.call('llen',KEYS[1]))"];
 
 /// Returns each command and its reply, of which `...` leaves out the end. `NEW` is data that the command stores.
-pub(super) fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
+pub(crate) fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
     EXAMPLES.trim().lines().map(|line| line.trim().split_once(" => ").expect("a command and its reply"))
 }
 
