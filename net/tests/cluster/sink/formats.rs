@@ -1,7 +1,7 @@
 //! Stored formats: those of earlier releases open whole; newer or damaged data is refused and kept.
 //!
-//! A node of commit aae8265 with two partitions wrote the fixtures in `v1`, one of a579eaa4 that in `v4`, and one of 62baa021
-//! that in `v5`. `sink.sql` is the output of `pg_dump --inserts`.
+//! A node of commit aae8265 with two partitions wrote the fixtures in `v1`, one of a579eaa4 that in `v4`, one of 62baa021
+//! that in `v5`, and one of 07cba7a6 those in `v6`. `sink.sql` is the output of `pg_dump --inserts`.
 
 use std::fs;
 use std::io::Read as _;
@@ -93,6 +93,15 @@ fn a_version_1_file_loads_becomes_private_and_gets_an_audit_table() {
 }
 
 #[test]
+fn a_file_of_version_6_loads() {
+    let cluster = on_file(|path| {
+        let mut packed = flate2::read::GzDecoder::new(&include_bytes!("../../fixtures/v6/keys.redb.gz")[..]);
+        std::io::copy(&mut packed, &mut fs::File::create(path).expect("our file")).expect("gzip");
+    });
+    assert_loads_fixture(&cluster);
+}
+
+#[test]
 fn stored_schemas_are_loaded_or_refused() {
     on_one_server(&[
         a_version_1_schema_loads_and_gets_the_current_triggers_and_an_audit_table,
@@ -106,6 +115,12 @@ fn stored_schemas_are_loaded_or_refused() {
             a_schema_loads_with_its_read_through_rows_and_changes_none(
                 database,
                 include_str!("../../fixtures/v5/sink.sql"),
+            )
+        },
+        |database| {
+            a_schema_loads_with_its_read_through_rows_and_changes_none(
+                database,
+                include_str!("../../fixtures/v6/sink.sql"),
             )
         },
         a_newer_or_unreadable_schema_is_refused_until_it_is_corrected,
