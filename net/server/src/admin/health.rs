@@ -105,6 +105,10 @@ pub(super) fn startup_obstacles(facts: &Facts, shared: &Shared, census: &[Option
     if shared.exchange.core().part == CoreRole::Suspended {
         reasons.push("the node cannot write its core store; free space in node.data_dir".to_owned());
     }
+    // A rolling restart must not go on before this node has the key, and all have its password.
+    if shared.security.keyring().is_unrecorded(shared.feature_version()) {
+        reasons.push("the consistent core has not recorded the node's configuration yet".to_owned());
+    }
     // A version 1 core sends a node its incarnation, then its groups, and the event of its registration last.
     let recorded = shared.exchange.nodes().get(&facts.node).map(|known| known.incarnation);
     let own = census.iter().flatten().find_map(|census| census.run);

@@ -78,8 +78,8 @@ impl Operations {
 
     /// Returns the operation that reports this node's configured password, if the core lacks it.
     pub(super) fn take_password(&mut self, env: &Env) -> Option<Operation> {
-        let is_due = self.report_password_at <= env.now && env.shared.feature_version() >= FeatureVersion::V7;
-        let step = is_due.then(|| env.shared.security.keyring().next_step())??;
+        let is_due = self.report_password_at <= env.now;
+        let step = is_due.then(|| env.shared.security.keyring().next_step(env.shared.feature_version()))??;
         self.report_password_at = env.now.saturating_add(REPORT_PASSWORD_EVERY);
         Some(step)
     }

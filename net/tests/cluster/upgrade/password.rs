@@ -53,36 +53,43 @@ fn wait_for_members(cluster: &Cluster) {
 #[test]
 #[ignore = "needs the released binary"]
 fn a_cluster_with_a_password_is_upgraded_under_load_and_then_asks_every_node_for_it() {
-    // Node 3 has no store from which it could learn the feature version.
-    let shape = Shape::three().core(&[1]).partitions(4).suspicion("2 s").password(PASSWORD);
-    for shape in [shape.clone(), shape.core(&NODES)] {
-        let mut cluster = Cluster::launch(&shape, &[false; 3]);
-        for node in NODES {
-            cluster.node_mut(node).binary = Some(binary_of(RELEASE));
-            cluster.node_mut(node).start();
-        }
-        wait_for_members(&cluster);
-        let release = || Some(binary_of(RELEASE));
-        for (node, binary) in [(3, None), (1, None), (2, None), (3, release()), (1, release()), (1, None), (3, None)] {
-            replace_under_load(&mut cluster, node, binary);
-        }
-        let change = ["CONFIG", "SET", "requirepass", PASSWORD];
-        assert!(cluster.log_in(2).ask(&change).error().contains("finalize"));
+    upgrade_with_voters(&NODES);
+}
 
-        let load = start_load(&cluster, 1);
-        cli(&cluster, 2, &["upgrade", "finalize", "--password", PASSWORD]).expect("all nodes are upgraded");
-        until("the password can be set", || (cluster.log_in(2).ask(&change) == Reply::ok()).then_some(()));
-        load.advance(500);
-        load.stop().assert_held(&cluster, 3);
-        replace_under_load(&mut cluster, 2, None);
+#[test]
+#[ignore = "needs the released binary"]
+fn nodes_without_a_core_store_prove_the_password_to_learn_the_feature_version() {
+    upgrade_with_voters(&[1]);
+}
 
-        cluster.node_mut(3).kill();
-        cluster.node(3).lose_disk();
-        let config = cluster.folder().join("node-3.toml");
-        let text = std::fs::read_to_string(&config).unwrap();
-        std::fs::write(config, text.replace("requirepass", "# requirepass")).unwrap();
-        cluster.node_mut(3).start_with(&[]);
-        wait_for_log(&cluster, 3, "set their current password");
-        wait_for_log(&cluster, 1, UNPROVED);
+fn upgrade_with_voters(voters: &[u16]) {
+    let shape = Shape::three().core(voters).partitions(4).suspicion("2 s").password(PASSWORD);
+    let mut cluster = Cluster::launch(&shape, &[false; 3]);
+    for node in NODES {
+        cluster.node_mut(node).binary = Some(binary_of(RELEASE));
+        cluster.node_mut(node).start();
     }
+    wait_for_members(&cluster);
+    let release = || Some(binary_of(RELEASE));
+    for (node, binary) in [(3, None), (1, None), (2, None), (3, release()), (1, release()), (1, None), (3, None)] {
+        replace_under_load(&mut cluster, node, binary);
+    }
+    let change = ["CONFIG", "SET", "requirepass", PASSWORD];
+    assert!(cluster.log_in(2).ask(&change).error().contains("finalize"));
+
+    let load = start_load(&cluster, 1);
+    cli(&cluster, 2, &["upgrade", "finalize", "--password", PASSWORD]).expect("all nodes are upgraded");
+    until("the password can be set", || (cluster.log_in(2).ask(&change) == Reply::ok()).then_some(()));
+    load.advance(500);
+    load.stop().assert_held(&cluster, 3);
+    replace_under_load(&mut cluster, 2, None);
+
+    cluster.node_mut(3).kill();
+    cluster.node(3).lose_disk();
+    let config = cluster.folder().join("node-3.toml");
+    let text = std::fs::read_to_string(&config).unwrap();
+    std::fs::write(config, text.replace("requirepass", "# requirepass")).unwrap();
+    cluster.node_mut(3).start_with(&[]);
+    wait_for_log(&cluster, 3, "set their current password");
+    wait_for_log(&cluster, 1, UNPROVED);
 }

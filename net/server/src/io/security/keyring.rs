@@ -101,9 +101,14 @@ impl Keyring {
         self.known.write().admits_old_releases = FeatureVersion::default() < version && version < FeatureVersion::V7;
     }
 
-    /// Returns the operation that reports this node's configuration, unless the core has it. A simulated node has no file for a key.
-    pub(crate) fn next_step(&self) -> Option<Operation> {
-        if self.known.read().is_recorded || self.file.get().is_none() {
+    /// Whether the core has yet to record this node's configuration. A simulated node has no file for a key, and reports none.
+    pub(crate) fn is_unrecorded(&self, version: FeatureVersion) -> bool {
+        version >= FeatureVersion::V7 && !self.known.read().is_recorded && self.file.get().is_some()
+    }
+
+    /// Returns the operation that reports this node's configuration, unless the core has it.
+    pub(crate) fn next_step(&self, version: FeatureVersion) -> Option<Operation> {
+        if !self.is_unrecorded(version) {
             return None;
         }
         let random: [u8; 32] = generate(&SystemRandom::new()).ok()?.expose();
