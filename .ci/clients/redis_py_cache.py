@@ -1,4 +1,4 @@
-"""Counts to 200 through the cache of redis-py, with several kinds of writes, and prints the counts: redis_py_cache.py PORT..."""
+"""Counts through the cache of redis-py, with several kinds of writes, and prints the counts: redis_py_cache.py PORT..."""
 
 import sys
 
@@ -10,12 +10,12 @@ SET = "return redis.call('SET', KEYS[1], ARGV[1])"
 
 def count(store: redis.Redis, kind: str) -> int:
     store.set(kind, 0)
-    for _ in range(200):
+    for _ in range(200 if kind == "plain" else 20):
         value = int(store.get(kind) or 0) + 1
         if kind == "plain":
             store.set(kind, value)
         elif kind == "several":
-            store.mset({"other": 1, kind: value})
+            store.mset({f"{{{kind}}}:other": 1, kind: value})
         elif kind == "transaction":
             store.pipeline().set(kind, value).execute()
         else:

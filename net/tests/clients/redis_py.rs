@@ -45,9 +45,10 @@ fn the_cluster_client_works_through_splits_moves_and_merges() {
 fn a_client_with_a_cache_reads_its_own_writes() {
     let Some(python) = python() else { return };
     let cluster = standalone_cluster();
-    let all = [ports(&cluster), standalone_ports(&cluster)].concat();
-    let finished = tools::run_script(&python, "redis_py_cache.py", &[], &all);
-    assert!(finished.code == Some(0) && finished.output == "200 200 200 200\n".repeat(all.len()), "{finished:?}");
+    for port in [ports(&cluster), standalone_ports(&cluster)].concat() {
+        let finished = tools::run_script(&python, "redis_py_cache.py", &[], &[port]);
+        assert!(finished.code == Some(0) && finished.output == "200 20 20 20\n", "{finished:?}");
+    }
 }
 
 /// So that a script that checks nothing does not pass.

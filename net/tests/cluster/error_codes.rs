@@ -52,7 +52,8 @@ fn codes_that_cluster_clients_retry_are_sent_only_on_request() {
 /// phpredis returns `false` for an error that begins with `ERR`.
 #[test]
 fn limits_that_redis_lacks_have_a_code_of_their_own() {
-    let cluster = Cluster::start(&Shape::one().small_log().standalone().set_text("limits", "script_time", "50 ms"));
+    let cluster =
+        Cluster::start(&Shape::one().small_log().standalone().patient().set_text("limits", "script_time", "20 ms"));
     let (full, long) = ("v".repeat(64 << 10), "v".repeat(2 << 20));
     let too_much = "return redis.call('SET', KEYS[1], string.rep('v', 70000))";
     for address in [cluster.resp(1), cluster.standalone(1)] {

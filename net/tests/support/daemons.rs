@@ -65,6 +65,8 @@ impl Shape {
         }
         .partitions(4)
         .suspicion("10 s")
+        // These clients resend nothing, and a busy machine needs the time.
+        .set_text("limits", "request_timeout", "5 s")
     }
 
     /// For a test that picks nodes by their role: with one partition, node 1 leads every key, and nodes 2 and 3 only follow.
@@ -89,7 +91,7 @@ impl Shape {
 
     /// Leaves the timeouts, the partition count and the placement of leaders to the daemon.
     pub(crate) fn defaults(mut self) -> Self {
-        self.settings.retain(|(_, key, _)| !["partitions", "suspicion"].contains(key));
+        self.settings.retain(|(_, key, _)| !["partitions", "suspicion", "request_timeout"].contains(key));
         self.has_short_grace = false;
         self.follow_clients()
     }

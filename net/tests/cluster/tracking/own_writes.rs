@@ -10,7 +10,7 @@ const WRITES: [&str; 14] = [
     "SET {t}k 1",
     "INCR {t}k",
     "SET {t}k 1 ACK ACCEPTED",
-    "MSET a 1 {t}k 1 b 1",
+    "MSET {t}a 1 {t}k 1 {t}b 1",
     "RENAME {t}k {t}renamed",
     "DEL a {t}k",
     "MULTI; INCR {t}other; INCR {t}k; EXEC",
@@ -70,7 +70,7 @@ fn the_invalidation_of_an_own_write_precedes_its_reply() {
 
 #[test]
 fn an_own_write_invalidates_no_other_key_and_none_with_noloop() {
-    let cluster = Cluster::start(&Shape::one().small_log());
+    let cluster = Cluster::start(&Shape::one().small_log().patient());
     let client = &mut connect(&cluster.resp(1), "");
     let keys = invalidated_by(client, "GET {t}kept; EVAL SCRIPT 1 {t}kept {t}k; SET {t}unread 1");
     assert_eq!(keys, []);
