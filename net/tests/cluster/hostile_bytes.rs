@@ -475,8 +475,8 @@ fn malformed_frames_are_refused_at_the_control_listener() {
             format!(r#"{{"Ask":{{"from":{other},"group":0,"ask":{{"Renew":{{"epoch":1}}}}}}}}"#),
             format!(r#"{{"Ask":{{"from":{unregistered},"group":0,"ask":{{"Renew":{{"epoch":1}}}}}}}}"#),
             format!(r#"{{"Ask":{{"from":{unregistered},"group":77,"ask":{{"Activate":{{"epoch":9}}}}}}}}"#),
-            r#"{"Store":{"supported":6,"number":7,"place":"Joining"}}"#.to_owned(),
-            r#"{"Store":{"supported":6,"number":7,"place":{"Restoring":{"number":9,"restored_from":0}}}}"#.to_owned(),
+            r#"{"Store":{"supported":7,"number":7,"place":"Joining"}}"#.to_owned(),
+            r#"{"Store":{"supported":7,"number":7,"place":{"Restoring":{"number":9,"restored_from":0}}}}"#.to_owned(),
             r#"{"Era":{"number":1,"stores":{"4":7},"start":null,"restored_from":[]}}"#.to_owned(),
         ] {
             for id in [1, 2, 3] {
