@@ -25,7 +25,7 @@ fn start_load(cluster: &Cluster, node: u16) -> Load {
 fn replace_under_load(cluster: &mut Cluster, node: u16, binary: Option<PathBuf>) {
     let other = node % 3 + 1;
     let load = start_load(cluster, other);
-    load.advance(500);
+    load.advance(2_000);
     cli(cluster, other, &["drain", &node.to_string(), "--wait", "--password", PASSWORD]).expect("two replicas remain");
     let daemon = cluster.node_mut(node);
     daemon.signal(Signal::SIGTERM);
@@ -80,7 +80,7 @@ fn upgrade_with_voters(voters: &[u16]) {
     let load = start_load(&cluster, 1);
     cli(&cluster, 2, &["upgrade", "finalize", "--password", PASSWORD]).expect("all nodes are upgraded");
     until("the password can be set", || (cluster.log_in(2).ask(&change) == Reply::ok()).then_some(()));
-    load.advance(500);
+    load.advance(2_000);
     load.stop().assert_held(&cluster, 3);
     replace_under_load(&mut cluster, 2, None);
 
