@@ -197,7 +197,12 @@ impl Table {
         if layout.is_toa5
             || (same_name(&self.columns[0], "timestamp") && self.peek_fields()?.starts_with(&["TS".into()]))
         {
-            self.lines.skip(2)?;
+            // People remove those lines by hand, so one that begins with a time or a number is a reading.
+            for _ in 0..2 {
+                if self.peek_fields()?.first().is_some_and(|field| !header::is_value(field)) {
+                    self.lines.skip(1)?;
+                }
+            }
         }
         let first_row = self.peek_fields()?;
         let is_confirmed = dialect.skip_lines.is_some() || self.first_of(wanted).is_some();

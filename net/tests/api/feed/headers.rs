@@ -101,6 +101,15 @@ fn the_head_of_a_campbell_logger_is_not_data() {
 }
 
 #[test]
+fn no_reading_is_skipped_if_lines_of_a_logger_head_were_removed() {
+    let rows = "\"1970-01-01 00:00:01\",21.5\n\"1970-01-01 00:00:02\",22\n";
+    for head in ["\"TOA5\",\"site\"\n\"TIMESTAMP\",\"AirT\"\n", "\"TIMESTAMP\",\"AirT\"\n\"TS\",\"Deg C\"\n"] {
+        let text = format!("{head}{rows}");
+        assert_eq!(read("f", text, &mapped("t:", Some("AirT"), None)), ["- t:=21.5", "- t:=22"]);
+    }
+}
+
+#[test]
 fn empty_fields_beyond_the_header_are_ignored() {
     let rows = read_with("Home,FTHG\nLeeds,2,\nHull,1,,,\nBury,1,,x\n", &mapped("Home", Some("FTHG"), None), |_| ());
     assert_eq!(rows, ["- Leeds=2", "- Hull=1", "f:4: expected 2 fields as in the header, found 4"]);

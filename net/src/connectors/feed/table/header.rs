@@ -125,7 +125,8 @@ fn is_missing(text: &str) -> bool {
     ["", "-", "?", "na", "n/a", "nan", "null"].contains(&text.to_lowercase().as_str())
 }
 
-fn is_value(text: &str) -> bool {
+/// Whether a field is a number or a time.
+pub(super) fn is_value(text: &str) -> bool {
     let is_figure = |c: char| c.is_ascii_digit() || "+-.,:/ ".contains(c);
     text.contains(|c: char| c.is_ascii_digit())
         && (text.chars().all(is_figure)
