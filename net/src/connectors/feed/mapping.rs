@@ -238,7 +238,9 @@ impl Compiled {
         if !matches!(template.parts(), [Part::Literal(literal)] if literal == text) {
             return Self::of(&template, is_for, source);
         }
-        if has_column(&source.columns(), text) {
+        // A header in another encoding has replacement characters. The name must then be refused, not stored as text.
+        let (columns, garbled) = (source.columns(), text.replace(|c: char| !c.is_ascii(), "\u{fffd}"));
+        if has_column(&columns, text) || has_column(&columns, &garbled) {
             return Self::of(&Template::of_column(text), is_for, source);
         }
         let Some(slot) = source.resolve(text) else { return Self::of(&template, is_for, source) };

@@ -91,6 +91,12 @@ fn a_bare_name_is_a_column_whatever_its_characters() {
 }
 
 #[test]
+fn a_bare_name_in_another_encoding_is_not_stored_as_text() {
+    let rows = read("f", b"d,Temp \xb0C\n1,7.5\n", &mapped("px:{d}", Some("Temp \u{b0}C"), None));
+    assert!(rows[0].contains("has no column `Temp "), "{rows:?}");
+}
+
+#[test]
 fn the_head_of_a_campbell_logger_is_not_data() {
     let names = "\"TIMESTAMP\",\"AirT\"\n\"TS\",\"Deg C\"\n\"\",\"Avg\"\n\"1970-01-01 00:00:01\",21.5\n";
     for text in [format!("\"TOA5\",\"site\",\"CR1000\",\"1234\"\n{names}"), names.to_owned()] {
