@@ -181,6 +181,8 @@ impl Group {
                         Progress::Lost => Standing::Lost,
                         _ if shared.links.is_silent(peer.node) => Standing::Lost,
                         _ if peer.is_learner_present() || !peer.is_member => Standing::Learner,
+                        // A node's liveness is probed only through the groups in which it keeps up.
+                        Progress::Probe { .. } | Progress::Snapshot(_) if shared.is_down(peer.node) => Standing::Lost,
                         Progress::Probe { .. } | Progress::Snapshot(_) => Standing::CatchingUp,
                         Progress::Replicate { .. } => Standing::Voter,
                     };

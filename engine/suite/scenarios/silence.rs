@@ -1,11 +1,15 @@
 //! Leaders whose members are connected but silent.
 
+use std::time::Duration;
+
+use quorate_engine::config::Config;
 use quorate_engine::ids::NodeId;
 use quorate_engine::output::Refusal;
 use quorate_engine::testing::cluster::{Cluster, End};
+use quorate_engine::topology::{Link, Topology};
 use quorate_engine::{GroupState, Standing};
 
-use crate::support::{A, B, C, Calls, D, G, config, short_log};
+use crate::support::{A, B, C, Calls, D, G, config, short_log, start};
 
 /// The default `quorum_silence`, in milliseconds.
 const SILENCE: u64 = 150;
@@ -271,4 +275,23 @@ fn responses_of_a_member_that_lost_its_vote_cause_no_further_probes() {
     cluster.resume(C);
     cluster.settle();
     assert_eq!(cluster.told(read), "1");
+}
+
+/// The member leaves a write unanswered before its node is due for a probe, and then no group can send one.
+#[test]
+fn a_member_that_hangs_during_a_write_is_lost_once_its_link_is_down() {
+    let report_link = |cluster: &mut Cluster, is_up: bool| {
+        let links = [(B, Link { round_trip: None, is_up: true }), (C, Link { round_trip: None, is_up })];
+        let mut topology = Topology::default();
+        topology.record(A, links.into_iter().collect());
+        cluster.engine_mut(A).set_topology(&topology);
+        cluster.run_for(1_000);
+        cluster.status(A, G).members.iter().find(|member| member.node == C).map(|member| member.standing)
+    };
+    let mut cluster = start(3, 3, 2, Config { quorum_silence: Duration::from_millis(900), ..config() });
+    cluster.pause(C);
+    cluster.write(b"x", b"1");
+    assert_eq!(report_link(&mut cluster, false), Some(Standing::Lost));
+    cluster.resume(C);
+    assert_eq!(report_link(&mut cluster, true), Some(Standing::Voter));
 }

@@ -388,7 +388,6 @@ fn a_lease_granted_to_a_client_of_a_lost_node_is_released() {
 #[test]
 fn the_waiters_of_a_hung_node_are_passed_over() {
     let cluster = Cluster::start(&quick_failover());
-    // The status shows only a member that has caught up as lost.
     cluster.wait_for_member(1, 3);
     let mut holder = cluster.connect(1);
     let token = granted(&holder.ask_line("LEASE.GRANT job A PX 600000"));
@@ -398,6 +397,8 @@ fn the_waiters_of_a_hung_node_are_passed_over() {
         until("it waits at the leader", || (cluster.status(1).groups[0].waiting >= count).then_some(()));
     }
     cluster.node(3).pause();
+    // The group does not probe a member that has left a write unanswered, so only the link shows that it hangs.
+    assert_eq!(holder.ask_line("SET other 1"), Reply::ok());
     until("node 3 is down", || {
         let group = cluster.try_status(1)?.groups.into_iter().next()?;
         (group.lost.contains(&3) || !group.members.contains(&3)).then_some(())
