@@ -16,7 +16,7 @@ use core::time::Duration;
 use super::Settings;
 use crate::base::time::{Instant, held_ns, nanos};
 
-/// The shortest lease for reads. A failover waits this long, and reads wait for followers that stall for half of it.
+/// The shortest lease for reads. A failover waits this long, and reads wait for followers that stall for 30% of it.
 /// At 15 ms, the renewals of 64 groups cost about 5% of the read rate.
 const LEASE_MIN: Duration = Duration::from_millis(25);
 /// A renewal may leave with only an eighth of the lease left.

@@ -86,8 +86,8 @@ impl Leading<'_> {
         since < lease_end || planted::is(planted::common::READ_WITHOUT_LEASE)
     }
 
-    /// Begins to renew a short lease with every batch, once a quarter of it is used. The reads of one group among many are too far
-    /// apart to trigger each renewal in time.
+    /// Begins to renew a short lease with every batch, once less than three quarters are left. The reads of one group among many
+    /// are too far apart to trigger each renewal in time.
     fn plan_short_renewals(&mut self, shared: &Shared, now: Instant, length: LeaseLength, lease_end: Instant) {
         let lease_ns = length.granted_ns(&shared.settings);
         if lease_end < short_horizon(lease_ns, now) {

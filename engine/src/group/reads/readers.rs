@@ -248,7 +248,7 @@ impl Leading<'_> {
             self.leader.coherence.through = commit;
         } else {
             let early =
-                if planted::is(coherence::TO_THE_END) { shared.settings.read_lease / 4 } else { Duration::ZERO };
+                if planted::is(coherence::TO_THE_END) { shared.settings.read_lease * 2 / 5 } else { Duration::ZERO };
             self.readers.drop_ended(now.saturating_add(early));
             if planted::is(coherence::KEPT) {
                 self.readers
