@@ -145,7 +145,7 @@ impl Desk {
 
 /// Whether an error is transient, or leaves the outcome unknown.
 fn is_passing(text: &str) -> bool {
-    ["UN", "NO", "OVERLOAD"].iter().any(|code| text.starts_with(code))
+    ["UN", "NO", "OVERLOAD", "LOADING"].iter().any(|code| text.starts_with(code))
 }
 
 /// Waits until all nodes have executed the same, and returns whether they are in the same state.
@@ -177,3 +177,14 @@ pub(super) fn are_equal(cluster: &LocalCluster) -> Result<bool, Failure> {
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_millis(10);
+
+#[cfg(test)]
+mod tests {
+    use super::is_passing;
+
+    #[test]
+    fn a_request_is_repeated_until_the_database_has_answered() {
+        assert!(is_passing("LOADING the database has not answered yet"));
+        assert!(!is_passing("LOADFAILED the table does not exist"));
+    }
+}
