@@ -66,6 +66,7 @@ impl Trial {
     pub fn run(&self, report: &mut Report) -> Result<Outcome> {
         let start = |database| Nodes::start_ready(&self.harness, &self.daemon, database);
         let (alone, followed) = (start(None)?, start(Some(self.database.clone()))?);
+        wait_accepted(&followed)?;
         let keys = [alone.key_led_by(1)?, followed.key_led_by(1)?];
         let mut clients = [Eager::connect(&alone.resp(1))?, Eager::connect(&followed.resp(1))?];
         let rounds = Rounds { kinds: KINDS, count: self.rounds, requests: self.requests };
@@ -164,6 +165,15 @@ fn stream(address: &str, bursts: &[String]) -> Result<()> {
         let _ = socket.shutdown(Shutdown::Both);
         received.and(sender.join().expect("it does not panic").map_err(Into::into))
     })
+}
+
+/// Waits until the database has accepted every group. A new cluster answers `LOADING` before that, although it is ready.
+fn wait_accepted(nodes: &Nodes) -> Result<()> {
+    for mut asker in askers(nodes)? {
+        let counted = Wait::up_to(ANSWER_WITHIN).until(|| asker.ask(&[b"DBSIZE"]));
+        counted.context("the cluster does not serve; use a database that is up and empty")?;
+    }
+    Ok(())
 }
 
 /// Waits until no node has anything left to write.
