@@ -130,7 +130,12 @@ impl Requests {
 
     pub(super) fn record(&mut self, &Attempt { at, turn, id, write, .. }: &Attempt<'_>, answer: &[u8]) {
         match Message::of(id) {
-            Some(message) if source::is_retryable(message.source.scope, &write, answer) => {}
+            Some(message) if source::is_retryable(message.source.scope, &write, answer) => {
+                // A replica that is installing a snapshot may lack the key, and so have used the number up.
+                if let Some(sources) = self.sources.existing_mut() {
+                    sources.resend(at.slot, &message.source.stored());
+                }
+            }
             Some(message) => source::record(&mut self.sources, at.slot, (message, &write), turn),
             None => request::keep(&mut self.answered, at, id, &write, answer),
         }

@@ -249,6 +249,9 @@ pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command:
             let until = replaced.map_or(record.until, |replaced| replaced.until.max(record.until));
             Some(Answered { until, ..record })
         });
+    } else if let Some(name) = name_in_scope(scope, &id) {
+        // A replica that is installing a snapshot may lack the key, and so have kept another answer.
+        answered.resend(at.slot, &name.stored());
     }
 }
 

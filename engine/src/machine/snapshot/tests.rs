@@ -5,9 +5,12 @@ use fastrand::Rng;
 use super::*;
 use crate::base::ids::{EntryId, Epoch, LogIndex};
 use crate::machine::answer::AnswerSink;
+use crate::machine::application::{ApplicationId, Contents};
 use crate::machine::carried::Carried;
+use crate::machine::collections;
 use crate::machine::command::{Command, Op, push_item};
 use crate::machine::events::{self, Heartbeat, LatePolicy, MissingPolicy, NewEvent, StreamOptions};
+use crate::machine::scope::Scope;
 use crate::machine::watches::WatchList;
 
 /// A state and its copy in progress, which apply the same entries.
@@ -188,6 +191,29 @@ fn no_chunk_holds_a_whole_hash_stream_or_table() {
     let mut chunk = Vec::new();
     SnapshotSender::start().take(&mut pair.source, (1_000, FeatureVersion::V2), &mut chunk).unwrap();
     assert!(chunk[0] == HASH && chunk.len() > 300_000);
+}
+
+#[test]
+fn a_refusal_that_uses_up_no_id_leaves_none_in_a_copy_that_lacks_the_key() {
+    let (mut pair, large, stream) = (Pair::new(), key("large"), key("stream"));
+    let write = |name: &str, words: &[&[u8]]| {
+        encoded(&collections::find(name).unwrap().encode(words.iter().copied(), 0).command())
+    };
+    pair.set_fields(&large, 0..200, &[7; 100]);
+    pair.apply(Command::decode(&write("xgroup|create", &[&stream[..], b"group", b"0", b"MKSTREAM"])).unwrap());
+    // So many records are sent only once, before the keys.
+    let persist = encoded(&Command::new(Op::Persist, &large));
+    for number in 0..200 {
+        pair.apply(Carried { fence: None, request: Some(format!("0-{number}").as_bytes()) }.around(&persist));
+    }
+    let refused = write("xgroup|createconsumer", &[&stream[..], b"missing", b"consumer"]);
+    let own_id = ApplicationId::encode(&stream, b"7", Contents::default(), Duration::from_secs(600)).unwrap();
+    pair.finish(1_000, |pair, _| {
+        for id in [&own_id[..], b"feed#1"] {
+            let id = Scope::encode(id, None, FeatureVersion::V7).unwrap();
+            pair.apply(Carried { fence: None, request: Some(&id) }.around(&refused));
+        }
+    });
 }
 
 #[test]
