@@ -45,7 +45,8 @@ impl WriteOption {
     }
 }
 
-/// A write that ends in an option which its command does not take. Its text is the error reply.
+/// A write that ends in an option which its command does not take. Its text is the error reply, whose code is not
+/// `ERR` because phpredis would return `false` for that.
 #[derive(Clone, Copy, Debug)]
 #[doc(hidden)]
 pub struct Misplaced {
@@ -79,7 +80,7 @@ impl fmt::Display for Misplaced {
         let ([name, value], command) = (self.option.words(), self.row.name.to_uppercase().replace('|', " "));
         write!(
             f,
-            "ERR {command} takes no {name} option; send REQUEST.RUN key {name} {value} DO {command} ..., or \
+            "MISPLACED {command} takes no {name} option; send REQUEST.RUN key {name} {value} DO {command} ..., or \
              REQUEST.RUN key DO {command} ... if the last two words are data"
         )
     }

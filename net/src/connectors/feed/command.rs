@@ -45,7 +45,7 @@ impl CommandTemplate {
         let sample = template.sample(|_| 1);
         // Only the template can be meant as an option. Rows that spell one are data.
         if let Err(Unresolved::Misplaced(misplaced)) = sample.with_args(|args| CATALOG.resolve_request(args)) {
-            return Err(misplaced.to_string().trim_start_matches("ERR ").to_owned());
+            return Err(misplaced.to_string().trim_start_matches("MISPLACED ").to_owned());
         }
         if let Some(planned) = template.check(&sample).map_err(|problem| template.explain(&sample, &problem))? {
             (template.is_idempotent, template.has_own_id) = (planned.is_idempotent, planned.own_id.is_some());

@@ -28,13 +28,13 @@ fn a_misplaced_option_is_refused_and_stays_data_behind_request_run() {
             "EVAL return(redis.call('HSET',KEYS[1],'bid',1,'FENCE','1-70')) 1 quote",
             "EVENT.ADD {quote}e * p DO HSET quote bid 1 FENCE 1-70",
         ] {
-            assert_refused(client, line, "ERR", "REQUEST.RUN key");
+            assert_refused(client, line, "MISPLACED", "REQUEST.RUN key");
         }
         let script = "EVAL return(redis.call('REQUEST.RUN',KEYS[1],unpack(ARGV))) 1 jobs";
         check(
             client,
             &[
-                ("MULTI; HSET quote bid 3; HSET quote bid 1 FENCE 1-70; EXEC", "OK -ERR -EXECABORT"),
+                ("MULTI; HSET quote bid 3; HSET quote bid 1 FENCE 1-70; EXEC", "OK -MISPLACED -EXECABORT"),
                 ("HGETALL quote; EXISTS jobs", "[bid 2] 0"),
                 ("REQUEST.RUN jobs DO RPUSH jobs 17 FENCE 1-70", "3"),
                 ("MULTI; REQUEST.RUN jobs DO RPUSH jobs 18 ACK SINK; EXEC", "OK [6]"),
