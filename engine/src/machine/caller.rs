@@ -2,7 +2,7 @@
 //!
 //! The node that has authenticated a client writes the user's name into the command, so that it is forwarded and logged with it. Such
 //! a command needs feature version 5. Those of `default` and of an embedding process name no user. From feature version 7, the
-//! node also puts every request id into the [scope](super::scope) of its user.
+//! node also puts every request id into the [scope](super::scope) of its user, and marks who submits or cancels in the waiting list.
 //!
 //! # Invariants
 //! I1. A host refuses a client's command that already [names a user or a scope](is_stated).
@@ -28,7 +28,7 @@ pub fn user_of<'a>(command: &Command<'a>) -> Option<&'a str> {
 #[inline]
 #[must_use]
 pub fn is_stated(command: &Command<'_>) -> bool {
-    has_scope(command) || user_of(command).is_some()
+    has_scope(command) || user_of(command).is_some() || pending::sender_of(&command.executed()).is_some()
 }
 
 /// Whether the request id of a valid command has a scope, or the source that it is about.
@@ -49,6 +49,8 @@ pub fn attribute(command: &Command<'_>, user: Option<&str>, version: FeatureVers
         attribute_carried(command, user, version)
     } else if floor::is_command(command) && version >= FeatureVersion::V7 {
         Some(floor::in_scope(command, Scope::of(user))?.into_bytes())
+    } else if let Some(number) = pending::sender_mark(command, user, version) {
+        Some(encode(&Command { number, ..*command }))
     } else {
         let value = value_for(command, Some(user.filter(|_| version >= FeatureVersion::V5)?))?;
         let time = if command.op == Op::Pending { pending::response_mark(version) } else { command.time };
@@ -59,7 +61,10 @@ pub fn attribute(command: &Command<'_>, user: Option<&str>, version: FeatureVers
 fn attribute_carried(command: &Command<'_>, user: Option<&str>, version: FeatureVersion) -> Option<Vec<u8>> {
     let write = user.and_then(|_| attribute(&Carried::read(command)?.1, user, version));
     let id = Carried::request_of(command);
-    let reserved = user.filter(|_| write.is_some()).and_then(|user| Some(ApplicationId::decode(id?)?.only_for(user)));
+    let names_user = |bytes: &[u8]| Command::decode(bytes).is_ok_and(|write| user_of(&write).is_some());
+    let reserved = user
+        .filter(|_| write.as_deref().is_some_and(names_user))
+        .and_then(|user| Some(ApplicationId::decode(id?)?.only_for(user)));
     let id = reserved.as_deref().or(id);
     let scoped = id.and_then(|id| Scope::encode(id, user, version));
     if write.is_none() && scoped.is_none() {
@@ -145,6 +150,17 @@ mod tests {
         let sent = confirmation(&[10, 0, 0, 0, b'b', b'o', b'b']);
         let logged = attribute(&Command::check(&sent).unwrap(), Some("ann"), FeatureVersion::V6).unwrap();
         assert_eq!(user_of(&Command::check(&logged).unwrap()), Some("ann"));
+    }
+
+    #[test]
+    fn a_cancellation_has_its_sender_from_version_7_and_is_still_a_retry_of_one_without() {
+        let sent = Command { flags: Flags(PendingVerb::Cancel as u8), value: b"1", ..Command::new(Op::Pending, b"k") };
+        assert_eq!(attribute(&sent, Some("ann"), FeatureVersion::V6), None);
+        assert_eq!(attribute(&sent, None, FeatureVersion::V7), None);
+        let logged = attribute(&sent, Some("ann"), FeatureVersion::V7).unwrap();
+        let logged = Command::check(&logged).unwrap();
+        assert!(is_stated(&logged) && logged.needs_upgrade(FeatureVersion::V6));
+        assert_eq!(logged.request_digest(), sent.request_digest());
     }
 
     #[test]

@@ -24,6 +24,7 @@
 mod module;
 mod user;
 
+use core::num::NonZeroU32;
 use std::borrow::Cow;
 
 use super::answer::AnswerSink;
@@ -35,7 +36,7 @@ use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::time::LogTime;
 
 pub(super) use module::{OPS, WaitingList, describe};
-pub(super) use user::{response_mark, user_of, value_for};
+pub(super) use user::{response_mark, sender_mark, sender_of, user_of, value_for};
 
 /// Most requests that wait, or are kept, in one slot.
 pub const WAITING_PER_SLOT_MAX: usize = 100_000;
@@ -45,6 +46,8 @@ pub const PARTIES_MAX: usize = 64;
 pub const PENDING_ID_BYTES_MAX: usize = 128;
 /// Longest payload that the change event of a submission carries, in bytes.
 const EVENT_PAYLOAD_BYTES_MAX: usize = 4096;
+/// Precedes the submitter in a record. No [`Outcome`] has this number.
+const HAS_SUBMITTER: u8 = 0;
 
 /// A write subcommand for pending requests. The numbers are part of the log and wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -258,6 +261,8 @@ fn details_of<'a>(command: &Command<'a>) -> Details<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pending {
     submitted: EntryId,
+    /// The digest of the named user that has submitted it.
+    submitter: Option<NonZeroU32>,
     /// When it expires, or, once it has ended, is forgotten.
     until: Option<LogTime>,
     terms: Box<[u8]>,
@@ -321,6 +326,10 @@ impl Record for Pending {
         }
         push_item(out, &self.terms);
         push_item(out, &self.said);
+        if let Some(submitter) = self.submitter {
+            out.push(HAS_SUBMITTER);
+            out.extend_from_slice(&submitter.get().to_le_bytes());
+        }
         if let Some(Ended { by, outcome, differs }) = self.ended.as_deref() {
             out.push(*outcome as u8);
             out.extend_from_slice(&by.epoch.0.to_le_bytes());
@@ -335,6 +344,13 @@ impl Record for Pending {
         let (terms, said) = (list.next()?, list.next()?);
         Terms::read(terms)?;
         let rest = &rest[8 + terms.len() + said.len()..];
+        let (submitter, rest) = match rest.strip_prefix(&[HAS_SUBMITTER]) {
+            Some(rest) => {
+                let (digest, rest) = rest.split_first_chunk::<4>()?;
+                (Some(NonZeroU32::new(u32::from_le_bytes(*digest))?), rest)
+            }
+            None => (None, rest),
+        };
         let ended = match rest.split_first() {
             None => None,
             Some((&outcome, rest)) => {
@@ -353,6 +369,7 @@ impl Record for Pending {
         };
         Some(Self {
             submitted: EntryId { epoch: Epoch(epoch), index: LogIndex(index) },
+            submitter,
             until: Some(LogTime(until)).filter(|until| until.0 > 0),
             terms: terms.into(),
             said: said.into(),
@@ -448,7 +465,14 @@ fn submit(waiting: &mut Table<Pending>, at: At, command: &Command<'_>, answer: &
         });
     }
     let until = u64::try_from(command.time).ok().filter(|ttl| *ttl > 0).map(|ttl| at.time.after(ttl));
-    let pending = Pending { submitted: at.id, until, terms: command.value.into(), said: Box::default(), ended: None };
+    let pending = Pending {
+        submitted: at.id,
+        submitter: sender_of(command),
+        until,
+        terms: command.value.into(),
+        said: Box::default(),
+        ended: None,
+    };
     pending.answer_state(answer);
     waiting.change(at.slot, &name, |place| *place = Some(pending));
 }
@@ -464,6 +488,16 @@ fn cancel(waiting: &mut Table<Pending>, at: At, command: &Command<'_>, answer: &
             refuse_unknown(command.key, command.value, answer);
             return false;
         };
+        if !user::may_cancel(&pending.terms, pending.submitter, command) {
+            answer.error_with(|| {
+                format!(
+                    "NOPERM this user has not submitted {}; log in as its submitter or as default, or submit requests as \
+                     DELEGATED",
+                    shown(command.value)
+                )
+            });
+            return false;
+        }
         let was_open = pending.ended.is_none();
         if was_open {
             pending.end(at, Outcome::Cancelled, Vec::new());

@@ -75,7 +75,7 @@ impl Scope {
     }
 
     /// Returns the shorter form that a stored reply has room for.
-    pub(super) fn short(self) -> NonZeroU32 {
+    pub(in crate::machine) fn short(self) -> NonZeroU32 {
         let [a, b, c, d, ..] = self.0;
         NonZeroU32::new(u32::from_le_bytes([a, b, c, d])).unwrap_or(NonZeroU32::MIN)
     }

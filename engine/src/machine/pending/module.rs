@@ -1,7 +1,7 @@
 //! The descriptors of the waiting list, and its module.
 
 use super::user::is_marked;
-use super::{PENDING_ID_BYTES_MAX, Pending, PendingQuestion, PendingVerb, Terms, user_of};
+use super::{PENDING_ID_BYTES_MAX, Pending, PendingQuestion, PendingVerb, Terms, sender_of, user_of};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
@@ -27,6 +27,7 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
         Op::PendingInfo if asks(PendingQuestion::Await) => &Descriptor { name: "waitlist.await", blocks: true, ..GET },
         Op::PendingInfo => &GET,
         _ => match PendingVerb::of(command)? {
+            PendingVerb::Submit if sender_of(command).is_some() => &SUBMIT_AS_USER,
             PendingVerb::Submit if Terms::is_authenticated(command.value) => {
                 &Descriptor { since: FeatureVersion::V5, ..SUBMIT }
             }
@@ -34,6 +35,9 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
             PendingVerb::Confirm if is_marked(command) => &Descriptor { since: FeatureVersion::V7, ..CONFIRM },
             PendingVerb::Confirm if user_of(command).is_some() => &Descriptor { since: FeatureVersion::V5, ..CONFIRM },
             PendingVerb::Confirm => &CONFIRM,
+            PendingVerb::Cancel if sender_of(command).is_some() => {
+                &Descriptor { name: "waitlist.cancel", growth: |_| 0, ..SUBMIT_AS_USER }
+            }
             PendingVerb::Cancel => &Descriptor { name: "waitlist.cancel", growth: |_| 0, ..SUBMIT },
             PendingVerb::End => &Descriptor { name: INTERNAL, access: Access::Internal, ..SUBMIT },
         },
@@ -45,6 +49,13 @@ const SUBMIT: Descriptor = Descriptor {
     is_valid: Some(super::is_valid),
     records: |command, emit| emit(Some(command.key), super::details_of(command)),
     ..Descriptor::write("waitlist.submit", Keys::Name, record_bytes)
+};
+
+const SUBMIT_AS_USER: Descriptor = Descriptor {
+    since: FeatureVersion::V7,
+    // Another attempt may lack its sender, because nodes learn of a feature version at different times.
+    request_digest: Some(|write| Command { number: 0, ..*write }.request_digest()),
+    ..SUBMIT
 };
 
 const CONFIRM: Descriptor = Descriptor { name: "waitlist.confirm", ..SUBMIT };

@@ -1,4 +1,4 @@
-//! Which [users](crate::machine::caller) may respond for a party.
+//! Which [users](crate::machine::caller) may respond for a party, or cancel a request.
 //!
 //! | Terms | Encoding | A named user responds | `default` responds |
 //! |---|---|---|---|
@@ -8,17 +8,25 @@
 //!
 //! Older releases store that byte and ignore it, so a gateway can ask for delegation before the upgrade is finalized.
 //! A response has its user as one more item, which is not stored.
+//!
+//! From feature version 7, a named user's submission or cancellation has a [digest of that user](sender_of) in its `number`. Such a
+//! user cancels only its own requests, and delegated ones.
+
+use core::num::NonZeroU32;
 
 use super::{PendingVerb, Said, Terms};
 use crate::base::feature::FeatureVersion;
-use crate::machine::command::{Command, items, push_item};
+use crate::machine::command::{Command, Op, items, push_item};
 use crate::machine::leases::lease::shown;
+use crate::machine::scope::Scope;
 
 const TERMS_LEN: usize = 8;
 const SAID_LEN: usize = 5;
 const DELEGATED: u8 = b'd';
 /// The `time` of a response whose user needs the request's leave to respond for another party.
 const OWN_NAME: i64 = 1 << 22;
+/// The upper half of a `number` whose lower half is the digest of a user.
+const HAS_SENDER: i64 = 0x7573_6572;
 
 impl Terms<'_> {
     /// As [`encode`](Self::encode), for a request that accepts a party's response only from the user of that name. It needs
@@ -88,6 +96,30 @@ pub(super) fn refuse(terms: &[u8], write: &Command<'_>, said: &Said<'_>) -> Opti
             "NOPERM a user may respond to {id} only under its own name; log in as {by}, or submit requests as DELEGATED"
         )
     })
+}
+
+/// Returns the `number` of a submission or cancellation as sent by a named user, if `version` has one.
+#[inline]
+pub(in crate::machine) fn sender_mark(write: &Command<'_>, user: Option<&str>, version: FeatureVersion) -> Option<i64> {
+    (takes_sender(write) && user.is_some() && version >= FeatureVersion::V7)
+        .then(|| (HAS_SENDER << u32::BITS) | i64::from(Scope::of(user).short().get()))
+}
+
+/// Returns the digest of the named user that has sent a submission or cancellation.
+#[inline]
+pub(in crate::machine) fn sender_of(write: &Command<'_>) -> Option<NonZeroU32> {
+    let digest = u32::try_from(write.number ^ (HAS_SENDER << u32::BITS)).ok();
+    digest.filter(|_| takes_sender(write)).and_then(NonZeroU32::new)
+}
+
+/// Whether the sender of a cancellation may end a request with these encoded terms.
+pub(super) fn may_cancel(terms: &[u8], submitter: Option<NonZeroU32>, write: &Command<'_>) -> bool {
+    sender_of(write).is_none_or(|sender| Some(sender) == submitter) || Terms::is_delegated(terms)
+}
+
+#[inline]
+fn takes_sender(write: &Command<'_>) -> bool {
+    write.op == Op::Pending && matches!(PendingVerb::of(write), Some(PendingVerb::Submit | PendingVerb::Cancel))
 }
 
 fn response_in<'a>(write: &Command<'a>) -> Option<&'a [u8]> {

@@ -48,7 +48,7 @@ pub(crate) fn submit(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, P
     let flags = Flags(PendingVerb::Submit as u8);
     let command = Command { flags, time: options.ttl, value: &value, ..request.command(Op::Pending) };
     parts.check_allowed(&command)?;
-    request.one(command, Shape::Reply, parts)
+    as_user(command, request, parts)
 }
 
 pub(crate) fn confirm(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
@@ -71,9 +71,7 @@ pub(crate) fn confirm(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, 
     if command.validate().is_err() {
         return Err(PlanError::Terms { fault: "a confirmation needs a party name and at most 64 fields" });
     }
-    let plan = request.one(command, Shape::Reply, parts)?;
-    parts.attribute_to_user();
-    Ok(plan)
+    as_user(command, request, parts)
 }
 
 pub(crate) fn cancel(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
@@ -82,7 +80,14 @@ pub(crate) fn cancel(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, P
     if command.validate().is_err() {
         return Err(PlanError::Terms { fault: "request id must be 1 to 128 bytes" });
     }
-    request.one(command, Shape::Reply, parts)
+    as_user(command, request, parts)
+}
+
+/// Plans a write as one of the client's user.
+fn as_user(command: Command<'_>, request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    let plan = request.one(command, Shape::Reply, parts)?;
+    parts.attribute_to_user();
+    Ok(plan)
 }
 
 pub(crate) fn wait_for_end(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {

@@ -171,6 +171,30 @@ fn a_named_user_responds_for_another_party_only_if_the_request_is_delegated() {
 }
 
 #[test]
+fn a_named_user_cancels_only_its_own_requests_and_delegated_ones() {
+    let cluster = start_daemons(&Shape::one());
+    let state = |reply: Reply| text(&field(&reply, "state"));
+    let (admin, ann, bob) = (&mut cluster.connect(1), &mut log_in(&cluster, 1, "ann"), &mut log_in(&cluster, 1, "bob"));
+    for terms in ["1 p NEED 1", "2 p NEED 1", "3 p NEED 1 DELEGATED"] {
+        assert_eq!(state(ask(ann, &format!("WAITLIST.SUBMIT w {terms}"))), "PENDING");
+    }
+    assert_eq!(state(ask(admin, "WAITLIST.SUBMIT w 4 p NEED 1")), "PENDING");
+    for line in ["WAITLIST.CANCEL w 1", "REQUEST.RUN w ID 1 DO WAITLIST.CANCEL w 1", "WAITLIST.CANCEL w 4"] {
+        assert!(ask(bob, line).is_error("NOPERM"), "{line}");
+    }
+    let cancel = Command { flags: Flags(PendingVerb::Cancel as u8), value: b"1", ..Command::new(Op::Pending, b"w") };
+    let stated = caller::attribute(&cancel, Some("ann"), FeatureVersion::LATEST).unwrap();
+    let mut native = log_in_natively(&cluster, 1, "bob");
+    assert_refused(&mut native, &cancel, "NOPERM");
+    assert_refused(&mut native, &Command::check(&stated).unwrap(), "NOPERM");
+    assert_eq!(state(ask(admin, "WAITLIST.GET w 1")), "PENDING");
+
+    assert_eq!(state(ask(ann, "WAITLIST.CANCEL w 1")), "CANCELLED");
+    assert_eq!(state(ask(admin, "WAITLIST.CANCEL w 2")), "CANCELLED");
+    assert_eq!(state(ask(bob, "WAITLIST.CANCEL w 3")), "CANCELLED");
+}
+
+#[test]
 fn request_ids_and_sources_belong_to_their_user_on_every_protocol() {
     let cluster = start_daemons(&Shape::three().standalone());
     let mut increment = Vec::new();

@@ -25,7 +25,7 @@ pub(super) fn fixture() -> impl Iterator<Item = &'static str> {
 }
 
 const FIXTURE: &str = "SET @n 1; SET @expiring v EX 9000; SET @cached v; HSET @h f 1; SM.DEFINE @m DEFINITION; \
-    WAITLIST.SUBMIT @w r p NEED 2 OF writer,b,c; EVENT.CONFIG @e SOURCES web IDLE 3600000 HOLD 3600000; \
+    WAITLIST.SUBMIT @w r p NEED 2 OF writer,b,c DELEGATED; EVENT.CONFIG @e SOURCES web IDLE 3600000 HOLD 3600000; \
     EVENT.ADD @e 1000 p ID one SOURCE web; VV.PUT @v 1 W COMMIT; VV.DELTA @counter 1 W COMMIT; \
     MACHINE.CALL @book book PUBLISH; MACHINE.CALL @frozen book PUBLISH; MACHINE.FREEZE @frozen; LEASE.GRANT # ann EX 600";
 
