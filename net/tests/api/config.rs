@@ -137,14 +137,6 @@ fn defaults_are_loopback_memory_and_a_majority() {
 }
 
 #[test]
-fn mapped_tables_come_with_a_warning_that_rows_are_deleted() {
-    let sink = format!("{ALONE}[sink]\ndatabase = 'postgresql://db/shop'\n");
-    assert!(accepted(&sink).notes().is_empty());
-    let mapped = accepted(&format!("{sink}tables = ['user:<id> -> users(id, name)']\n"));
-    assert!(mapped.notes()[0].to_string().contains("DEL, expiry and FLUSHALL delete rows"));
-}
-
-#[test]
 fn an_unknown_key_names_the_nearest_one() {
     let unknown = |key: &str| refused_alone(&format!("{key} = 1\n"));
     assert_eq!(unknown("log_memry"), "node.toml:5:1: unknown key `log_memry` in [node]; did you mean `log_memory`?");

@@ -11,6 +11,7 @@ use super::introspection::census;
 use super::origin::Shard;
 use super::peers::Change;
 use super::stages;
+use crate::context::census::Census;
 use crate::io::clock;
 use crate::io::transport::Close;
 
@@ -87,14 +88,18 @@ impl Cpu {
             front.subscriptions.feeds.add_for_thread(&front.env, shard.table(), request);
         }
         for requester in mail.census {
-            stages::follow(&mut self.shard, &mut self.front);
-            let mut census = census::take(self.front.view(&self.shard));
-            census.is_quiesced &= !self.has_unwritten();
-            census.awaits_clients = stages::awaits_clients(&self.front);
             // It may have timed out.
-            let _ = requester.send(census);
+            let _ = requester.send(self.take_census());
         }
         self.shard.retry_parked(&mut self.front);
+    }
+
+    fn take_census(&mut self) -> Census {
+        stages::follow(&mut self.shard, &mut self.front);
+        let mut census = census::take(self.front.view(&self.shard));
+        census.is_quiesced &= !self.has_unwritten();
+        census.awaits_clients = stages::awaits_clients(&self.front);
+        census
     }
 }
 
