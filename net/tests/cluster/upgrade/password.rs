@@ -87,8 +87,8 @@ fn upgrade_with_voters(voters: &[u16]) {
     cluster.node_mut(3).kill();
     cluster.node(3).lose_disk();
     let config = cluster.folder().join("node-3.toml");
-    let text = std::fs::read_to_string(&config).unwrap();
-    std::fs::write(config, text.replace("requirepass", "# requirepass")).unwrap();
+    let text = std::fs::read_to_string(&config).expect("a file of our own");
+    std::fs::write(config, text.replace("requirepass", "# requirepass")).expect("a file of our own");
     cluster.node_mut(3).start_with(&[]);
     wait_for_log(&cluster, 3, "set their current password");
     wait_for_log(&cluster, 1, UNPROVED);
