@@ -51,6 +51,9 @@ fn a_node_that_stays_unregistered_is_warned_about() {
     cluster.kill_together(&[1, 3]);
     cluster.node_mut(3).start();
     until("node 2 warns", || {
-        warnings(&cluster, 2).iter().any(|line| line.contains("node 3 has not been registered")).then_some(())
+        warnings(&cluster, 2)
+            .iter()
+            .any(|line| line.contains("node 3 has yet to learn the cluster's identity"))
+            .then_some(())
     });
 }

@@ -18,7 +18,7 @@ use crate::daemons::{Cluster, Shape, quorate, until};
 use crate::leases::{field, text};
 use crate::mixed_pipelines::run_key_commands;
 use crate::resp::Reply;
-use crate::stopping::{ask, ask_with, assert_everything, saved, start, unpack, write_everything};
+use crate::stopping::{ask, ask_with, assert_everything, incarnation, saved, start, unpack, write_everything};
 use crate::transactions::show;
 
 #[derive(Clone, Copy)]
@@ -367,13 +367,9 @@ fn a_clean_stop_of_version_6_resumes_whole() {
 fn a_crash_of_version_6_in_async_mode_continues_from_its_disks() {
     let mut cluster = with_disks("v6/async", "async");
     start(&mut cluster, &ALL);
-    for tag in ["{a}", "{b}"] {
-        until("the loss is accepted", || {
-            drop(cli(&cluster, 1, &["core", "accept-loss", "--all"]));
-            cluster.try_status(1)?;
-            (cluster.connect(1).ask(&["EXISTS", &format!("{tag}list")]) == Reply::Int(1)).then_some(())
-        });
-    }
+    ALL.into_iter()
+        .for_each(|node| until("it has a new incarnation", || (incarnation(&cluster, node) > 3).then_some(())));
+    until("the loss is accepted", || cli(&cluster, 1, &["core", "accept-loss", "--all"]).ok());
     assert_whole(&cluster, VERSION_6, 6);
 }
 
