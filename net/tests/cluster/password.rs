@@ -184,3 +184,18 @@ fn a_client_turns_the_password_on_and_off_while_a_member_is_away() {
         wait_for_password(&cluster, &[1, 2, 3], change[1]);
     }
 }
+
+#[test]
+fn only_default_sees_the_digest_with_which_nodes_prove_the_password() {
+    let cluster = start(Shape::one(), 1, "first");
+    let mut client = log_in(&cluster, 1, "first").expect("it is the password");
+    assert_eq!(client.ask_line("ACL SETUSER auditor on nopass +acl|list +acl|getuser"), Reply::ok());
+    let digest = quorate_resp::session::Password::new(b"first").to_hex();
+    let shows_digest = |client: &mut Resp| {
+        ["ACL LIST", "ACL GETUSER default"]
+            .map(|line| crate::transactions::show(&client.ask_line(line)).contains(&digest))
+    };
+    assert_eq!(shows_digest(&mut client), [true; 2]);
+    assert_eq!(client.ask_line("AUTH auditor any"), Reply::ok());
+    assert_eq!(shows_digest(&mut client), [false; 2]);
+}

@@ -9,13 +9,13 @@ pub(crate) fn who_am_i(Call { session, out, .. }: Call<'_, '_>) {
     out.bulk(session.user().map_or(DEFAULT_USER, str::as_bytes));
 }
 
-pub(crate) fn list(Call { view, out, outcome, .. }: Call<'_, '_>) {
+pub(crate) fn list(Call { session, view, out, outcome, .. }: Call<'_, '_>) {
     if view.has_users() {
         *outcome = None;
         return;
     }
     out.array(1);
-    out.text(&described(view.password()));
+    out.text(&described(view.password(), session.user()));
 }
 
 /// `ACL CAT [category]`.
@@ -35,27 +35,31 @@ pub(crate) fn categories(Call { session, args, out, .. }: Call<'_, '_>) {
     members().for_each(|spec| out.text(spec.name));
 }
 
-/// Returns the `ACL LIST` line of the default user.
+/// Returns the digest of the default user's password, unless `reader` is another user: nodes prove their membership with it.
+fn shown_digest(password: Option<Password>, reader: Option<&str>) -> Option<String> {
+    password.filter(|_| reader.is_none()).map(|password| password.to_hex())
+}
+
+/// Returns the `ACL LIST` line of the default user, for `reader`.
 #[doc(hidden)]
-pub fn described(password: Option<Password>) -> String {
-    match password {
-        None => "user default on nopass sanitize-payload ~* &* +@all".to_owned(),
-        Some(password) => format!("user default on sanitize-payload #{} ~* &* +@all", password.to_hex()),
-    }
+pub fn described(password: Option<Password>, reader: Option<&str>) -> String {
+    let flag = if password.is_none() { " nopass" } else { "" };
+    let digest = shown_digest(password, reader).map_or_else(String::new, |digest| format!(" #{digest}"));
+    format!("user default on{flag} sanitize-payload{digest} ~* &* +@all")
 }
 
 /// `ACL GETUSER username`.
-pub(crate) fn user(Call { args, view, out, outcome, .. }: Call<'_, '_>) {
+pub(crate) fn user(Call { session, args, view, out, outcome, .. }: Call<'_, '_>) {
     if &args[2] != DEFAULT_USER && view.has_users() {
         *outcome = None;
         return;
     } else if &args[2] != DEFAULT_USER {
         return out.null();
     }
-    let password = view.password().map(|password| password.to_hex());
+    let password = view.password();
     let flags: &[&str] =
         if password.is_none() { &["on", "nopass", "sanitize-payload"] } else { &["on", "sanitize-payload"] };
-    write_user(flags, password.as_slice(), ["~*", "&*", "+@all"], out);
+    write_user(flags, shown_digest(password, session.user()).as_slice(), ["~*", "&*", "+@all"], out);
 }
 
 /// Writes the reply to `ACL GETUSER`.

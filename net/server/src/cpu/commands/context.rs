@@ -67,6 +67,11 @@ impl<'a> Context<'a> {
         self.client().scope
     }
 
+    /// Returns the name of the client's user, unless it is `default`.
+    pub(crate) fn user_name(&mut self) -> Option<String> {
+        self.client().user.as_ref().map(|user| user.name().to_owned())
+    }
+
     pub(crate) fn set_ordered(&mut self, is_ordered: bool) {
         self.client().is_ordered = is_ordered;
     }

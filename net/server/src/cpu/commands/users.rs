@@ -179,10 +179,11 @@ fn get_user(cx: &mut Context<'_>, args: Args<'_>) -> Served {
 fn list(cx: &mut Context<'_>, has_rules: bool) -> Served {
     cx.env().check_started()?;
     let (users, password) = (Arc::clone(&cx.env().users), cx.env().shared.password());
+    let reader = cx.user_name();
     cx.reply(|out| {
         out.array(1 + users.iter().len());
         if has_rules {
-            out.text(&described(password));
+            out.text(&described(password, reader.as_deref()));
             users.iter().for_each(|user| out.text(&format!("user {} {}", user.name(), user.rules())));
         } else {
             out.bulk(DEFAULT_USER);
