@@ -86,6 +86,7 @@ pub(super) fn open(mut setup: Setup<'_>, server: &str, stream: &str) -> Result<L
         seen,
         accounted,
         has_schedules: false,
+        has_warned_of_gap: false,
     };
     let messages = block_on(&runtime, reader.subscribe())?;
     let ended = spawn_reader(setup.events, move || {
@@ -118,6 +119,7 @@ struct Reader {
     accounted: u64,
     /// Whether the stream allows scheduled messages.
     has_schedules: bool,
+    has_warned_of_gap: bool,
 }
 
 impl Reader {
@@ -234,6 +236,12 @@ impl Reader {
             self.accounted = last;
             let position = Position { sequence: last, ..self.seen };
             if self.has_schedules && !self.may_have_discarded(first) {
+                if !std::mem::replace(&mut self.has_warned_of_gap, true) {
+                    self.send(Event::Warning(format!(
+                        "the NATS stream no longer has messages {first} to {last}; they are taken for schedules that the \
+                         server has deleted, but are lost if the stream was purged; later gaps get no warning"
+                    )));
+                }
                 return self.send(Event::Vacant(position));
             }
             let why = format!(
