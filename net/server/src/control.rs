@@ -283,8 +283,8 @@ impl Control {
         if operations.is_idle(env.now) {
             let next = if registration.is_admitted() {
                 let internal = operations
-                    .take_password(env)
-                    .or_else(|| operations.take_announcement(env))
+                    .take_announcement(env)
+                    .or_else(|| operations.take_password(env))
                     .or_else(|| registration.take_backup_keys(env, core))
                     .or_else(|| self.upgrade.take_step())
                     .or_else(|| operations.take_zone(env))

@@ -49,6 +49,10 @@ fn join(cluster: &mut Cluster, node: u16) {
     until(&format!("node {node} has joined"), || {
         cluster.try_status(node)?.nodes.iter().find(|it| it.id == node)?.incarnation
     });
+    // A node reports its address to the core before it passes on a client's operation.
+    until(&format!("node {node} is listed"), || {
+        matches!(cluster.log_in(node).ask(&["CORE.SET", "joined", "yes"]), Reply::Int(_)).then_some(())
+    });
 }
 
 fn grown(shape: &Shape) -> Cluster {
@@ -202,10 +206,6 @@ fn a_misconfigured_node_logs_why_and_uses_up_no_id() {
     }
     join(&mut cluster, 2);
     assert!(!cluster.node(1).log().contains("requires cluster.secret"), "asking for its id is no failed handshake");
-    // A node reports its address to the core before it passes on a client's operation.
-    until("node 2 is listed", || {
-        matches!(cluster.connect(2).ask(&["CORE.SET", "k", "v"]), Reply::Int(_)).then_some(())
-    });
     cluster.node_mut(2).kill();
     let other = Cluster::start(&shape(1).set_text("cluster", "secret", "the-secret-of-this-cluster"));
     assert!(failed_start(&mut cluster, 2, &["--join", &other.control(1)]).contains("belongs to another cluster"));
