@@ -4,7 +4,7 @@
 //! leader logs each `WATCH`, and every replica keeps a record of it until the key changes or the watch is released.
 //! The records travel with snapshots and cutovers, so any later leader can decide the transaction.
 //!
-//! A watch covers everything under its name: the key, and the [records](visit_changed_records) of state machines, leases and the
+//! A watch covers everything under its name: the key, and the records of state machines, leases and the
 //! other families.
 //!
 //! # Invariants

@@ -5,7 +5,7 @@
 //! switched over node by node.
 //!
 //! Where neither is required, a node that has a password takes no plaintext from other nodes, and sends none. Both ends prove the
-//! password, or the [key](keyring) that the core gives to its members, which outlasts changes of the password. A member that knows
+//! password, or the key that the core gives to its members, which outlasts changes of the password. A member that knows
 //! of no password is asked:
 //!
 //! ```text
