@@ -152,6 +152,7 @@ fn an_offset_in_the_name_applies_to_times_without_their_own() {
         expect(name, ["20160621125013"], [1_466_527_813_000]);
         expect(name, ["1466527813"], [1_466_527_813_000]);
     }
+    expect("Time (UTC-4)", ["23:00:00", "24:00:00", "01:00:00"], [10_800_000, 14_400_000, 18_000_000]);
     assert!(read("Time (EST)", &["2016-06-21 12:50:13"]).1.contains("the zone in the name is ambiguous"));
 }
 

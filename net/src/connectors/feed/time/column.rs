@@ -105,8 +105,9 @@ impl TimeColumn {
             let elapsed = elapsed_nanos(text).filter(|nanos| *nanos >= DAY_NS || self.first == Some(Form::Elapsed));
             if elapsed == Some(DAY_NS) && self.first == Some(Form::TimeOfDay) {
                 // Hourly records end each day with `24:00:00`.
-                let midnight_ns = self.previous_ns + (-self.previous_ns).rem_euclid(DAY_NS);
-                return fit(Form::TimeOfDay, Some(midnight_ns.max(DAY_NS)));
+                let zone_ns = self.zone.read("00:00", clock_nanos)?.rem_euclid(DAY_NS);
+                let midnight_ns = self.previous_ns + (zone_ns - self.previous_ns).rem_euclid(DAY_NS);
+                return fit(Form::TimeOfDay, Some(if midnight_ns == 0 { DAY_NS } else { midnight_ns }));
             }
             return fit(
                 Form::Date,
