@@ -5,11 +5,12 @@ use quorate::client::{ClientOptions, ConnectError, polling};
 use quorate_engine::machine::command::{Command, Op};
 
 use super::daemons::{Cluster, Shape, until};
-use super::joining::cli;
+use super::joining::{cli, grown};
 use super::resp::{Reply, Resp};
 use super::stopping::terminate;
 
 const KEYS: usize = 100;
+const REFUSAL: &str = "a node of another cluster of this name answers at the address of this core node";
 
 fn shape() -> Shape {
     Shape::three().partitions(6).suspicion("2 s").set_text("cluster", "id", "namesake")
@@ -37,10 +38,10 @@ fn identity(cluster: &Cluster, node: u16) -> String {
     })
 }
 
-/// Starts node 2 of `mover` at the addresses of node 2 of `owner`. Both are stopped.
-fn start_in_place_of(mover: &mut Cluster, owner: &Cluster) {
+/// Starts a node of `mover` at the addresses of node 2 of `owner`. Both are stopped.
+fn start_in_place_of(mover: &mut Cluster, node: u16, owner: &Cluster) {
     let [resp, native, peer] = [owner.resp(2), owner.native(2), owner.control(2)];
-    mover.node_mut(2).start_with(&["--resp", &resp, "--native", &native, "--peer-listen", &peer]);
+    mover.node_mut(node).start_with(&["--resp", &resp, "--native", &native, "--peer-listen", &peer]);
     until("it listens", || Resp::try_connect(&resp));
 }
 
@@ -51,9 +52,8 @@ fn a_node_at_the_address_of_another_clusters_node_is_refused_and_both_keep_their
     fill(&b, 1, "b");
     terminate(&mut a, &[2]);
     terminate(&mut b, &[2]);
-    start_in_place_of(&mut b, &a);
-    let refusal = "a node of another cluster of this name answers at the address of this core node";
-    until("it is refused", || [1, 3].iter().all(|node| a.node(*node).log().contains(refusal)).then_some(()));
+    start_in_place_of(&mut b, 2, &a);
+    until("it is refused", || [1, 3].iter().all(|node| a.node(*node).log().contains(REFUSAL)).then_some(()));
     assert_filled(&a, 1, "a");
     fill(&a, 3, "again");
     assert!(!a.node(1).log().contains("lost its disk") && !a.node(1).log().contains("conflict"));
@@ -69,6 +69,19 @@ fn a_node_at_the_address_of_another_clusters_node_is_refused_and_both_keep_their
         assert_filled(cluster, 2, value);
         assert_filled(cluster, 1, value);
     }
+}
+
+#[test]
+fn a_lone_node_goes_on_at_the_address_of_a_node_with_another_id() {
+    let shape = Shape::joining(3).partitions(4).suspicion("2 s").set_text("cluster", "id", "namesake");
+    let (mut owner, mut lone) = (grown(&shape), Cluster::start(&shape));
+    fill(&lone, 1, "lone");
+    terminate(&mut owner, &[2]);
+    terminate(&mut lone, &[1]);
+    start_in_place_of(&mut lone, 1, &owner);
+    until("it has refused node 3", || owner.node(3).log().contains(REFUSAL).then_some(()));
+    assert_filled(&owner, 2, "lone");
+    terminate(&mut lone, &[1]);
 }
 
 #[test]

@@ -55,7 +55,7 @@ fn join(cluster: &mut Cluster, node: u16) {
     });
 }
 
-fn grown(shape: &Shape) -> Cluster {
+pub(crate) fn grown(shape: &Shape) -> Cluster {
     let mut cluster = Cluster::start(shape);
     let mut client = cluster.connect(1);
     (0..KEYS).for_each(|key| assert_eq!(client.ask(&["SET", &key.to_string(), "kept"]), Reply::ok()));

@@ -100,6 +100,21 @@ fn members_that_start_later_keep_their_data_and_resume_when_the_disk_is_back() {
 }
 
 #[test]
+fn a_wiped_first_node_stops_even_if_it_has_restarted_before_a_member_reaches_it() {
+    let mut cluster = grown();
+    terminate(&mut cluster, &[1, 2, 3]);
+    cluster.node(1).lose_disk();
+    start(&mut cluster, &[1]);
+    assert_eq!(ask(&cluster, 1, "SET a second"), Reply::ok());
+    terminate(&mut cluster, &[1]);
+    start(&mut cluster, &[1]);
+    assert_eq!(ask(&cluster, 1, "GET a"), Reply::bulk("second"));
+    start(&mut cluster, &[2]);
+    assert_halts(&mut cluster);
+    wait_for_conflict(&cluster, 2);
+}
+
+#[test]
 fn a_recreated_core_of_three_and_a_former_member_ignore_each_other() {
     // With one partition, node 4 is given no replica.
     let mut cluster = Cluster::start(&Shape::three().partitions(1).small_log().core(&[1, 2, 3]).joiners(1));

@@ -73,7 +73,7 @@ pub struct Hello<'a> {
     /// Digest of those settings that must be equal on all nodes; 0 for a client.
     pub fingerprint: u64,
     /// The password, at most [`PASSWORD_BYTES_MAX`] bytes; empty without one. With [`Role::Control`], a tag that says
-    /// whether the node uses or lacks PostgreSQL.
+    /// whether the node uses or lacks PostgreSQL, and which node it has dialled.
     pub password: &'a [u8],
 }
 

@@ -5,7 +5,7 @@
 
 use quorate_client::wire::{AddressList, Hello, Reject, RejectCode, Role, Welcome};
 use quorate_engine::control::founding::ClusterIdentity;
-use quorate_engine::ids::{CpuId, Incarnation, ReplicaId};
+use quorate_engine::ids::{CpuId, Incarnation, NodeId, ReplicaId};
 use quorate_resp::session::Password;
 
 use super::Shared;
@@ -16,6 +16,8 @@ use crate::io::transport::{ConnId, Outbox};
 // A control connection has one of these tags, or none, in place of a password. Earlier releases ignore that field there.
 const USES_POSTGRES: &[u8] = b"postgres";
 const LACKS_POSTGRES: &[u8] = b"no-postgres";
+/// Follows the tag, with the id of the dialled node, once the dialler's cluster has an identity.
+const DIALLED: u8 = b'@';
 
 /// What a listener is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,8 +55,30 @@ pub(crate) fn hello<'a>(
         replicas: u16::try_from(placement.replicas()).expect("at most 15"),
         write_quorum: u16::try_from(placement.write_quorum()).expect("at most 15"),
         fingerprint: facts.fingerprint,
-        password: if role == Role::Control { postgres_tag(facts) } else { b"" },
+        password: b"",
     }
+}
+
+/// Appends the opening message of a control connection to the address of `dialled`.
+pub(crate) fn write_control_hello(
+    (facts, shared): (&Facts, &Shared),
+    replica: Option<ReplicaId>,
+    dialled: NodeId,
+    out: &mut Vec<u8>,
+) {
+    let (hello, mut tags) = (hello((facts, shared), Role::Control, replica, CpuId(0)), postgres_tag(facts).to_vec());
+    // Until then, the listener may be of a release that compares the whole field.
+    if hello.identity.is_some() {
+        tags.push(DIALLED);
+        tags.extend_from_slice(dialled.0.to_string().as_bytes());
+    }
+    Hello { password: &tags, ..hello }.encode(out);
+}
+
+/// Returns the node that the dialler of a control connection expects at this address, if it has named one.
+pub(crate) fn dialled_node(hello: &Hello<'_>) -> Option<NodeId> {
+    let digits = hello.password.split(|byte| *byte == DIALLED).nth(1)?;
+    str::from_utf8(digits).ok()?.parse().ok().map(NodeId)
 }
 
 /// Returns the reply to an accepted handshake.
@@ -179,7 +203,8 @@ fn postgres_tag(facts: &Facts) -> &'static [u8] {
 
 /// Any member may become a leader, and one that lacks PostgreSQL would acknowledge writes without storing them.
 fn postgres_conflict(facts: &Facts, hello: &Hello<'_>) -> Option<String> {
-    let (writer, lean) = match (postgres_tag(facts), hello.password) {
+    let theirs = hello.password.split(|byte| *byte == DIALLED).next()?;
+    let (writer, lean) = match (postgres_tag(facts), theirs) {
         (USES_POSTGRES, LACKS_POSTGRES) => (facts.node, hello.node),
         (LACKS_POSTGRES, USES_POSTGRES) => (hello.node, facts.node),
         _ => return None,
@@ -239,7 +264,7 @@ pub(crate) fn authenticate(hello: &Hello<'_>, password: Option<Password>) -> Opt
 }
 
 /// Whether `welcome` comes from the dialled node, with the same cluster and settings.
-pub(crate) fn is_expected(facts: &Facts, welcome: &Welcome<'_>, node: quorate_engine::ids::NodeId) -> bool {
+pub(crate) fn is_expected(facts: &Facts, welcome: &Welcome<'_>, node: NodeId) -> bool {
     welcome.node == node
         && welcome.cluster == facts.settings.cluster().id
         && welcome.fingerprint == facts.fingerprint

@@ -7,7 +7,7 @@
 //! has registered them, and a core node sends its own before anything else. On a mismatch each side ignores the other.
 //!
 //! A core of one needs no other node to found a cluster. So the process that has done that stops when a member of another cluster
-//! connects: it may have lost its disk.
+//! connects: it may have lost its disk. After a restart, it stops only for a member that expects a node with its id at its address.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,6 +27,7 @@ use super::messages::{FromCore, StoreInfo};
 use super::network::Network;
 use crate::context::conflict::marker_path;
 use crate::context::failure::FailureKind;
+use crate::context::greeting;
 use crate::context::members::Members;
 use crate::io::private_file;
 use crate::wal::disk::sync_dir;
@@ -157,8 +158,9 @@ impl Membership {
             adopt(env, identity);
         }
         let is_namesake = hello.role == Role::Control && hello.fingerprint == env.facts.fingerprint;
-        // One that has started with its store did not lose it: the address has passed to it from another cluster.
-        let may_be_second = self.stored.is_none() || hello.identity.is_none();
+        // A node that founds anew with the same command has the same id. The address of any other node has merely passed to it.
+        let may_be_second =
+            self.stored.is_none() || greeting::dialled_node(hello).is_none_or(|node| node == env.facts.node);
         if is_namesake && may_be_second && hello.identity != env.shared.identity() {
             check_refused(env, net, core, hello);
         }

@@ -15,7 +15,7 @@ use std::mem;
 use std::time::Duration;
 
 use omnipaxos::messages::Message;
-use quorate_client::wire::{AddressList, BodyLimits, FrameReader, Hello, Reject, RejectCode, Role, Stage};
+use quorate_client::wire::{AddressList, BodyLimits, FrameReader, Hello, Reject, RejectCode, Stage};
 use quorate_engine::control::core::{Era, Standing};
 use quorate_engine::control::founding::Founding;
 use quorate_engine::flat::FlatMap;
@@ -174,7 +174,7 @@ impl Network {
             self.outbox.add_layer(conn, layer);
         }
         if let Ok(buffer) = self.outbox.buffer(conn) {
-            greeting::hello((&env.facts, &env.shared), Role::Control, own, CpuId(0)).encode(buffer.as_vec());
+            greeting::write_control_hello((&env.facts, &env.shared), own, *node, buffer.as_vec());
         }
     }
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_client::wire::{Body, BodyLimits, FrameReader, Role, Stage};
+use quorate_client::wire::{Body, BodyLimits, FrameReader, Stage};
 use quorate_engine::flat::FlatMap;
-use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
+use quorate_engine::ids::{NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 
 use super::ClusterMap;
@@ -56,7 +56,7 @@ impl Reminders {
             net.outbox().add_layer(conn, layer);
         }
         if let Ok(buffer) = net.outbox().buffer(conn) {
-            greeting::hello((&env.facts, &env.shared), Role::Control, own, CpuId(0)).encode(buffer.as_vec());
+            greeting::write_control_hello((&env.facts, &env.shared), own, node, buffer.as_vec());
         }
         net.send(conn, &ToCore::Directory(Box::new(cluster)));
     }
