@@ -61,7 +61,7 @@ use crate::util::flat::FlatMap;
 pub use self::birth::Birth;
 pub(super) use self::founding::RESTORE_KEY;
 #[doc(hidden)]
-pub use self::founding::restore_operations;
+pub use self::founding::{NONCE_HAS_SINK, SINK_ORIGIN_KEY, restore_operations};
 pub use self::restored::JUMP;
 #[doc(hidden)]
 pub use self::resuming::{Resumption, Saved};

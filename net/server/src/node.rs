@@ -20,7 +20,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quorate_engine::control::core;
-use quorate_engine::control::state::{Birth as Layout, State};
+use quorate_engine::control::state::{Birth as Layout, NONCE_HAS_SINK, State};
 use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::{CpuId, NodeId};
 use quorate_engine::machine::custom::Machines;
@@ -647,6 +647,7 @@ fn load_control(
     let record = load_record(&facts, birth)?;
     let voters = record.as_ref().map(|record| &record.cluster.directory.voters[..]);
     let core = open_core(&facts, birth, voters)?;
-    let registration = Registration::new(nonce, saved)?;
+    let random = if facts.settings.sink().is_some() { nonce | NONCE_HAS_SINK } else { nonce & !NONCE_HAS_SINK };
+    let registration = Registration::new(random, saved)?;
     Ok(Control::new(facts, shared, core, (registration, record), outbox))
 }

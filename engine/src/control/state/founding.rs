@@ -3,10 +3,13 @@
 //! A cluster that is restored from a backup first needs the backup's core keys, users among them. Any founder may send them, all
 //! in order, and the first to finish forms the groups. Nothing is served before that and later pages are ignored, so no client
 //! misses a key or sees a deleted one return. Below feature version 3 the groups are formed without waiting for the keys.
+//!
+//! From feature version 7, the step that forms the groups also records whether a founder has a sink. Such a cluster has never served
+//! without asking its database. A founder says so in its nonce, which earlier releases store unchanged.
 
 use serde::{Deserialize, Serialize};
 
-use super::State;
+use super::{Holder, State};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Incarnation, NodeId, ReplicaId};
 use crate::control::journal::Event;
@@ -15,6 +18,10 @@ use crate::storage::wal::backup::Floors;
 use crate::util::flat::FlatSet;
 
 pub(in crate::control) const RESTORE_KEY: &str = "quorate:restore";
+/// This key exists if the cluster was founded with a sink, at feature version 7 or later.
+pub const SINK_ORIGIN_KEY: &str = "quorate:sink:origin";
+/// The highest random bit of a [nonce](FeatureVersion::nonce). From feature version 7, it is set if the process has a sink.
+pub const NONCE_HAS_SINK: u64 = 1 << 35;
 /// A page ends with the key that takes it over this size.
 const PAGE_BYTES: usize = 16 << 10;
 
@@ -87,7 +94,16 @@ impl State {
         self.feature_version = self.common_version();
         if self.feature_version < FeatureVersion::V3 || self.founding.as_ref().is_none_or(|founding| founding.has_keys)
         {
+            self.record_sink_origin();
             self.form_groups();
+        }
+    }
+
+    fn record_sink_origin(&mut self) {
+        let has_sink =
+            |node: &NodeId| matches!(self.nodes[node].holder, Holder::Process(nonce) if nonce & NONCE_HAS_SINK != 0);
+        if self.feature_version >= FeatureVersion::V7 && self.birth.nodes.iter().any(has_sink) {
+            self.keyspace.set(SINK_ORIGIN_KEY, b"new", None).expect("a short key of the cluster's own");
         }
     }
 
@@ -115,6 +131,26 @@ mod tests {
     use super::*;
     use crate::base::slots::SlotMap;
     use crate::control::state::{Birth, Command, Resumption, Saved};
+
+    /// Registers these processes with a cluster that nodes 1 and 2 found. Returns whether it counts as founded with a sink.
+    fn is_founded_with_sink(version: FeatureVersion, processes: &[(u16, u64)]) -> bool {
+        let (slots, nodes) = (SlotMap::new(1).unwrap(), vec![NodeId(1), NodeId(2)]);
+        let mut state = State::new(Birth { slots, nodes, replicas: 2, write_quorum: 2 });
+        for (start, &(node, sink)) in (0_u64..).zip(processes) {
+            state.apply(&Command::Register { node: NodeId(node), nonce: version.nonce(start | sink), is_cache: false });
+        }
+        assert!(state.is_formed());
+        state.keyspace.get(SINK_ORIGIN_KEY).is_some()
+    }
+
+    #[test]
+    fn only_the_processes_that_form_the_groups_decide_whether_a_cluster_is_founded_with_a_sink() {
+        let (version, sink) = (FeatureVersion::V7, NONCE_HAS_SINK);
+        assert!(is_founded_with_sink(version, &[(1, sink), (1, sink), (2, sink), (2, 0)]), "founders restart");
+        assert!(is_founded_with_sink(version, &[(3, sink), (1, 0), (2, sink)]), "a node joins first");
+        assert!(!is_founded_with_sink(version, &[(1, 0), (2, 0), (1, sink), (3, sink)]), "the sink comes later");
+        assert!(!is_founded_with_sink(FeatureVersion::V6, &[(1, sink), (2, sink)]), "the bit is random");
+    }
 
     #[test]
     fn the_groups_wait_for_all_keys_and_a_late_page_revives_none() {

@@ -30,8 +30,6 @@ pub(crate) struct Unrecorded {
     pub(crate) claim: Claim,
     /// The nodes whose own databases must all accept it. Empty if the claim of this node decides.
     pub(crate) witnesses: Vec<NodeId>,
-    /// Whether this process has founded the cluster.
-    pub(crate) is_founded_here: bool,
 }
 
 /// The contents of the board.

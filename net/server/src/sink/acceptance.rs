@@ -2,7 +2,7 @@
 //!
 //! | Core key | Value |
 //! |---|---|
-//! | `quorate:sink:origin` | `new` if the cluster was founded with a sink by a release that keeps this record, or else `used` |
+//! | `quorate:sink:origin` | `new` if the cluster was founded with a sink at feature version 7 or later. The core writes it when it forms the groups |
 //! | `quorate:sink:accepted:GENERATION` | The slots whose groups lack no stored row in this loss generation |
 //! | `quorate:sink:accepted:GENERATION:NODE` | The slots that the file of this node has accepted |
 //! | `quorate:sink:expire-rows` | The database's `sink.expire_rows`, as `true` or `false` |
@@ -13,6 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_engine::control::state::SINK_ORIGIN_KEY;
 use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::NodeId;
 use quorate_engine::sink::{Acceptance, Claim, SlotSet};
@@ -24,7 +25,6 @@ use crate::context::claim_board::{Claims, Unrecorded};
 use crate::context::exchange::SinkMessage;
 use crate::context::facts::Facts;
 
-const ORIGIN_KEY: &str = "quorate:sink:origin";
 const ACCEPTED_KEY: &str = "quorate:sink:accepted";
 const EXPIRY_KEY: &str = "quorate:sink:expire-rows";
 /// The pause after news. It doubles while there are none, up to the last.
@@ -71,9 +71,9 @@ impl Keeper {
     }
 
     fn advance(&mut self, claims: &Claims) -> Result<(), String> {
-        if let Some(group) = claims.groups.first().filter(|_| !self.has_origin) {
-            let own = if group.is_founded_here { "new" } else { "used" };
-            self.known.was_in_use = core_keys::get_or_insert(&self.shared, ORIGIN_KEY, own.as_bytes())? == b"used";
+        // Once there are groups, the core has decided.
+        if !self.has_origin && !claims.groups.is_empty() {
+            self.known.was_in_use = core_keys::get(&self.shared, SINK_ORIGIN_KEY)?.is_none();
             self.has_origin = true;
         }
         // Before the slots, so that a node which finds those finds this too.

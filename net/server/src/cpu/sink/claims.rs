@@ -48,22 +48,15 @@ impl Claims {
             return;
         }
         self.decided.retain(|group, _| table.slots_of(*group).is_some());
-        let (is_founded_here, mut unrecorded) = (is_founder(env), Vec::new());
+        let mut unrecorded = Vec::new();
         for (group, slots) in table.ranges().filter(|(group, _)| env.owns(*group) && table.leader(*group).is_some()) {
             let loss_gen = table.loss_gen(group);
             if !self.acceptance.has(slots, loss_gen) {
                 let is_decisive = self.sharing == Sharing::Shared || self.decided.get(&group) == Some(&loss_gen);
                 let witnesses = table.holders(group).filter(|_| !is_decisive).collect();
-                unrecorded.push(Unrecorded { slots, loss_gen, claim: sink.claim(group), witnesses, is_founded_here });
+                unrecorded.push(Unrecorded { slots, loss_gen, claim: sink.claim(group), witnesses });
             }
         }
         super::sink_queue(env).claims.set_groups(env.id, unrecorded);
     }
-}
-
-/// Whether this process is one of those that have founded the cluster. The core numbers the processes as they register.
-fn is_founder(env: &Env) -> bool {
-    let founder_count = env.facts.settings.founders().len() as u64;
-    env.own.is_some_and(|own| own.incarnation.0 <= founder_count)
-        && env.shared.wal.get().is_none_or(|verdict| verdict.heir.is_none())
 }
