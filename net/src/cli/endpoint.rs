@@ -87,15 +87,20 @@ impl Door {
     /// Connects to any node of the cluster with the same credentials. Fails if the address has passed to another cluster.
     pub(super) fn open_at(&self, address: &str, timeout: Duration) -> Result<Asker, AskError> {
         let mut asker = Asker::connect_with(address, self.password(), timeout, &self.login.security())?;
-        match asker.ask_text(&[b"INFO", b"server"]) {
-            Err(AskError::Refused { text, .. }) if text.starts_with("NOPERM") => {}
-            info => self.check_identity(address, &info?)?,
-        }
+        // No rule can deny a user this command.
+        let greeting = match asker.ask(&[b"HELLO"]) {
+            // Its own text advises options of `HELLO`.
+            Err(AskError::Refused { address, text }) if text.starts_with("NOAUTH") => {
+                return Err(AskError::Refused { address, text: "NOAUTH Authentication required.".to_owned() });
+            }
+            greeting => greeting?,
+        };
+        self.check_identity(address, &greeting.field("quorate_cluster_identity").text())?;
         Ok(asker)
     }
 
-    fn check_identity(&self, address: &str, info: &str) -> Result<(), AskError> {
-        let found = info.lines().find_map(|line| line.strip_prefix("quorate_cluster_identity:"));
+    fn check_identity(&self, address: &str, identity: &str) -> Result<(), AskError> {
+        let found = (!identity.is_empty()).then_some(identity);
         let own = found.map(|found| self.identity.get_or_init(|| found.to_owned())).or_else(|| self.identity.get());
         let text = match (found, own) {
             (Some(found), Some(own)) if found != own => {

@@ -1,10 +1,12 @@
 //! Nodes, clients and commands tell two clusters of one name apart, and a common list founds only one.
 
+use std::time::Duration;
+
 use quorate::client::blocking::Client;
 use quorate::client::{ClientOptions, ConnectError, polling};
 use quorate_engine::machine::command::{Command, Op};
 
-use super::daemons::{Cluster, Shape, until};
+use super::daemons::{Cluster, DEADLINE, Shape, until};
 use super::joining::{cli, grown};
 use super::resp::{Reply, Resp};
 use super::stopping::terminate;
@@ -31,7 +33,7 @@ fn assert_filled(cluster: &Cluster, node: u16, value: &str) {
     (0..KEYS).for_each(|key| assert_eq!(served(cluster, node, &["GET", &key.to_string()]), Reply::bulk(value)));
 }
 
-fn identity(cluster: &Cluster, node: u16) -> String {
+pub(crate) fn identity(cluster: &Cluster, node: u16) -> String {
     until("it knows the identity", || {
         let info = served(cluster, node, &["INFO", "server"]).text();
         info.lines().find_map(|line| line.strip_prefix("quorate_cluster_identity:")).map(str::to_owned)
@@ -99,6 +101,42 @@ fn a_native_client_stays_with_the_cluster_that_it_has_reached() {
     });
     assert_eq!(served(&b, 1, &["EXISTS", "key"]), Reply::Int(0));
     Client::connect(b.client(1)).expect("a new client may use it");
+}
+
+#[tokio::test]
+async fn a_tokio_client_neither_reads_nor_writes_in_another_cluster() {
+    let lone = Shape::one().set_text("cluster", "id", "namesake");
+    let (mut a, b) = (Cluster::start(&lone), Cluster::start(&lone));
+    assert_eq!(served(&b, 1, &["SET", "key", "b"]), Reply::ok());
+    let addresses = vec![a.native(1), b.native(1)];
+    let options = ClientOptions { addresses, request_timeout: Duration::from_secs(1), ..a.client(1) };
+    let client = quorate::client::tokio::Client::connect(options.clone()).await.unwrap();
+    a.node_mut(1).kill();
+    assert!(client.get(b"key").await.is_err());
+    assert!(client.set(b"key", b"a").await.is_err());
+
+    let options = ClientOptions { request_timeout: DEADLINE, ..options };
+    let new = quorate::client::tokio::Client::connect(options).await.unwrap();
+    assert_eq!(new.get(b"key").await, Ok(Some(b"b".to_vec())));
+}
+
+#[test]
+fn commands_that_visit_each_node_check_the_identity_for_a_user_who_may_not_run_info() {
+    let (mut a, mut b) = (Cluster::start(&shape()), Cluster::start(&shape()));
+    for cluster in [&mut a, &mut b] {
+        assert_eq!(
+            served(cluster, 1, &["ACL", "SETUSER", "ops", "on", ">secret", "~*", "+@all", "-info"]),
+            Reply::ok()
+        );
+        terminate(cluster, &[2]);
+    }
+    start_in_place_of(&mut b, 2, &a);
+    let run = |command: &[&str]| cli(&a, 1, &[command, &["--user", "ops", "--password", "secret"][..]].concat());
+    let is_refused = |text: &[u8]| String::from_utf8_lossy(text).contains("this address belongs to another cluster");
+    until("the other node knows the user", || is_refused(&run(&["status"]).stdout).then_some(()));
+    let stop = run(&["stop", "--cluster"]);
+    assert!(!stop.status.success() && is_refused(&stop.stderr), "{stop:?}");
+    assert_eq!(identity(&a, 2), identity(&b, 1));
 }
 
 #[test]

@@ -112,7 +112,8 @@ fn authenticate(
 }
 
 fn write_greeting(session: &Session, view: &dyn ServerView, out: &mut Reply<'_>) {
-    out.map(7);
+    let identity = view.cluster_identity();
+    out.map(7 + usize::from(identity.is_some()));
     out.text("server");
     out.text("redis");
     out.text("version");
@@ -127,6 +128,11 @@ fn write_greeting(session: &Session, view: &dyn ServerView, out: &mut Reply<'_>)
     out.text(view.role().word());
     out.text("modules");
     out.array(0);
+    // Last, because some clients find the other fields by their position.
+    if let Some(identity) = identity {
+        out.text("quorate_cluster_identity");
+        out.text(&identity);
+    }
 }
 
 /// The parsed arguments of `HELLO`.

@@ -24,6 +24,12 @@ pub trait ServerView {
     /// The role of this node and what replicates from it.
     fn role(&self) -> RoleReport;
 
+    /// The identity of the node's cluster, if it knows one. `HELLO` tells it to every user.
+    #[doc(hidden)]
+    fn cluster_identity(&self) -> Option<String> {
+        None
+    }
+
     /// The password of the default user. `None`: anyone may do anything.
     fn password(&self) -> Option<Password>;
 

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::backup::recreate;
 use crate::daemons::{Cluster, Shape, quorate, until};
+use crate::identity::identity;
 use crate::leases::{field, text};
 use crate::mixed_pipelines::run_key_commands;
 use crate::resp::Reply;
@@ -288,7 +289,10 @@ fn upgrade_under_load(release: Release) {
     });
     large_keys::assert_large_write_is_refused_below_version_5(&cluster, release.version);
     let load = finish_upgrade(&mut cluster);
+    let own = identity(&cluster, 1);
+    assert_eq!(ALL.map(|node| identity(&cluster, node)), [own.as_str(); 3]);
     kill_and_start(&mut cluster);
+    assert_eq!(ALL.map(|node| identity(&cluster, node)), [own.as_str(); 3]);
     load.stop().assert_held(&cluster, 3);
     assert_everything(&cluster, &written);
     (0..=4).for_each(|step| assert_written(&cluster, release, &format!("{{{step}}}")));

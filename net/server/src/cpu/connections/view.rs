@@ -66,6 +66,10 @@ impl ServerView for SessionView<'_> {
         RoleReport::Leader { offset: 0, followers: peers.collect() }
     }
 
+    fn cluster_identity(&self) -> Option<String> {
+        self.env.shared.identity().map(|identity| identity.to_string())
+    }
+
     fn password(&self) -> Option<Password> {
         self.env.shared.password()
     }
