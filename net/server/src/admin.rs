@@ -7,7 +7,7 @@
 //!   GET /servingz ─┘                    └─ a census: each CPU says once in its turn how its groups are
 //! ```
 //!
-//! `quorate stop` polls `/stopz` for the outcome of `NODE.STOP`.
+//! `quorate stop` polls `/stopz` for the outcome of `NODE.STOP`, and confirms a save with `/stopz/seen`.
 //!
 //! The server has its own thread and runtime, and no CPU waits for it. A CPU that does not answer in time is left out
 //! of the result, and `/healthz` names it.
@@ -142,6 +142,10 @@ impl Handler for NodeView {
             "/readyz" => Box::pin(readyz(self)),
             "/servingz" => Box::pin(servingz(self)),
             "/stopz" => Box::pin(async move { stopz(self) }),
+            "/stopz/seen" => Box::pin(async move {
+                self.shared.stop.record_confirmation();
+                stopz(self)
+            }),
             "/console/overview.json" => Box::pin(console::poll(&self.console)),
             path if let Some(file) = console::file(path) => Box::pin(ready(file)),
             path => return Box::pin(ready(not_found(path))),
@@ -193,11 +197,7 @@ fn stopz(NodeView { facts, shared, .. }: &NodeView) -> Response {
         (_, Some(failure)) => format!("failed: {failure}"),
         (StopCommand::Disabled | StopCommand::Enabled, None) => "running".to_owned(),
         (StopCommand::Received, None) => "stopping".to_owned(),
-        (StopCommand::Finished | StopCommand::Reported, None) => {
-            // The response is written before this thread next looks whether it should end.
-            shared.stop.set_command(StopCommand::Reported);
-            "saved".to_owned()
-        }
+        (StopCommand::Finished, None) => "saved".to_owned(),
     };
     plain(StatusCode::OK, &format!("node {} {state}", facts.node))
 }

@@ -463,7 +463,7 @@ impl Node {
         let retries = match self.shared.stop.command() {
             StopCommand::Disabled => false,
             StopCommand::Enabled => !has_failed && !is_handed_over,
-            StopCommand::Received | StopCommand::Finished | StopCommand::Reported => !has_failed,
+            StopCommand::Received | StopCommand::Finished => !has_failed,
         };
         self.shut_down(if retries { OnFailure::Retry } else { OnFailure::GiveUp });
     }
@@ -498,7 +498,7 @@ impl Node {
         self.threads.into_iter().for_each(CpuThread::join);
         if self.shared.stop.command() == StopCommand::Received {
             self.shared.stop.set_command(StopCommand::Finished);
-            wait_for(OUTCOME_SHOWN_FOR, || self.shared.stop.command() == StopCommand::Reported);
+            wait_for(OUTCOME_SHOWN_FOR, || self.shared.stop.is_confirmed());
         }
         // Last: `quorate stop` waits for the end of this listener.
         if let Some(admin) = self.admin {

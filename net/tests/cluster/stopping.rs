@@ -8,6 +8,7 @@ use std::process::Command;
 use flate2::read::GzDecoder;
 use nix::sys::signal::Signal;
 
+use crate::admin::try_get;
 use crate::daemons::{Cluster, Shape, until};
 use crate::leases::{field, granted, text};
 use crate::load::Load;
@@ -335,6 +336,21 @@ fn a_stop_fails_if_the_node_is_killed_before_it_has_saved() {
         });
         assert!(code == 1 && error.contains("node 1 has ended without reporting that it saved"), "{code}: {error}");
     }
+}
+
+#[test]
+fn another_reader_does_not_use_up_the_report_of_a_save() {
+    let cluster = Cluster::start(&Shape::one().partitions(2));
+    ask(&cluster, 1, "SET k v");
+    let (code, text) = std::thread::scope(|scope| {
+        let stop = scope.spawn(|| verb(&cluster, &["stop"], 1));
+        until("the command has ended", || {
+            drop(try_get(&cluster.admin(1), "/stopz"));
+            stop.is_finished().then_some(())
+        });
+        stop.join().unwrap()
+    });
+    assert_eq!((code, text.trim()), (0, "node 1 has stopped"));
 }
 
 #[test]

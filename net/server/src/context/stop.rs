@@ -22,6 +22,8 @@ use super::stage::Stage;
 pub(crate) struct Stop {
     phase: AtomicCell<Phase>,
     command: AtomicCell<StopCommand>,
+    /// The callers of `NODE.STOP` that have yet to confirm that they have read its outcome.
+    caller_count: AtomicCell<u32>,
     skips_grace: AtomicCell<bool>,
 }
 
@@ -50,8 +52,6 @@ pub(crate) enum StopCommand {
     Received,
     /// The node has saved its data or failed to, and waits for `quorate stop` to ask which.
     Finished,
-    /// It has told a caller that it has saved its data.
-    Reported,
 }
 
 impl Stop {
@@ -84,6 +84,24 @@ impl Stop {
 
     pub(crate) fn set_command(&self, command: StopCommand) {
         self.command.store(command);
+    }
+
+    /// Records a `NODE.STOP`, whose caller may ask for the outcome.
+    pub(crate) fn record_caller(&self) {
+        _ = self.caller_count.fetch_update(|count| count.checked_add(1));
+        self.set_command(StopCommand::Received);
+    }
+
+    /// Records that one caller has read the outcome, if there is one yet.
+    pub(crate) fn record_confirmation(&self) {
+        if self.command() == StopCommand::Finished {
+            _ = self.caller_count.fetch_update(|count| count.checked_sub(1));
+        }
+    }
+
+    /// Whether every caller of `NODE.STOP` has read the outcome.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.caller_count.load() == 0
     }
 
     #[inline]
@@ -123,6 +141,19 @@ impl Phase {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_outcome_is_shown_until_every_caller_has_confirmed_it() {
+        let stop = Stop::default();
+        stop.record_caller();
+        stop.record_caller();
+        stop.record_confirmation();
+        stop.set_command(StopCommand::Finished);
+        for is_confirmed in [false, true, true] {
+            stop.record_confirmation();
+            assert_eq!(stop.is_confirmed(), is_confirmed);
+        }
+    }
 
     #[test]
     fn a_failed_node_never_serves_again_and_exits_only_outside_a_planned_stop() {

@@ -131,10 +131,14 @@ fn watch_node(node: u16, admin: SocketAddr, login: (&str, &Security), is_late: i
         match connect(admin) {
             // A killed process closes its port too.
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => return reported.unwrap_or(Outcome::Vanished),
-            Ok(socket) => match ask_state(node, socket, login).as_deref() {
+            Ok(socket) => match ask_state(node, socket, login, "/stopz").as_deref() {
                 // Another process has taken its place.
                 Some("running") => return reported.unwrap_or(Outcome::Vanished),
-                Some("saved") => reported = reported.or(Some(Outcome::Stopped)),
+                Some("saved") if reported.is_none() => {
+                    reported = Some(Outcome::Stopped);
+                    // Only once, since the node counts its callers. If this is lost, it ends a little later.
+                    let _ = connect(admin).map(|socket| ask_state(node, socket, login, "/stopz/seen"));
+                }
                 Some(state) if let Some(why) = state.strip_prefix("failed: ") => {
                     reported = reported.or_else(|| Some(Outcome::Failed(why.to_owned())));
                 }
@@ -150,11 +154,11 @@ fn watch_node(node: u16, admin: SocketAddr, login: (&str, &Security), is_late: i
     }
 }
 
-/// Returns what `/stopz` says about `node`.
-fn ask_state(node: u16, socket: TcpStream, (address, security): (&str, &Security)) -> Option<String> {
+/// Returns what the admin listener says about `node` at `path`.
+fn ask_state(node: u16, socket: TcpStream, (address, security): (&str, &Security), path: &str) -> Option<String> {
     socket.set_read_timeout(Some(ANSWER_WITHIN)).ok()?;
     let (mut stream, mut response) = (Stream::open(socket, address, security).ok()?, Vec::new());
-    stream.write_all(b"GET /stopz HTTP/1.0\r\n\r\n").ok()?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
     // The connection may end abruptly after the response.
     let _ = stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response);
     let response = String::from_utf8_lossy(&response);

@@ -31,7 +31,7 @@ fn stop(cx: &mut Context<'_>, args: Args<'_>) -> Served {
         _ => format!("ERR {why}"),
     })?;
     if args.len() == 1 {
-        env.shared.stop.set_command(StopCommand::Received);
+        env.shared.stop.record_caller();
         kill(getpid(), Signal::SIGTERM).map_err(|error| format!("ERR cannot signal the process: {error}"))?;
     }
     let port = env.facts.settings.listen().admin.port();
