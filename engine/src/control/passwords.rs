@@ -77,7 +77,8 @@ impl Passwords {
         match self.configured.get(&node) {
             // One node that is started without its password must not open the cluster.
             Some(before) => before.as_ref() != password && (password.is_some() || !has_another),
-            // A new member may have been admitted by its certificate, with an outdated password.
+            // A new member may have been admitted by its certificate, with an outdated password. In a cluster without one, its
+            // own must apply: it may listen beyond loopback, which the password alone makes safe.
             None => self.current.is_none() && !has_another,
         }
     }
