@@ -46,16 +46,29 @@ pub(super) fn open(mut setup: Setup<'_>, address: &Address, retry_for: Duration)
     let (topic, layout) = block_on(&runtime, setup.wait_for(address.open(retry_for)))?;
     layout.id.map_or(Ok(()), |id| check_topic_id(&mut setup.marks, &feed, id))?;
     let mut checkpoints = Checkpoints::new(feed.clone());
-    let load = |number| Ok(Cursor::new(number, checkpoints.load(number, &mut setup.marks)?));
-    let cursors = (0..).take(layout.leaders.len()).map(load).collect::<Result<Vec<_>, String>>()?;
+    // How many partitions the topic had at the first run. All records of the others are newer than this reader.
+    let width_mark = Mark::new(&feed, "partitions");
+    let first_width = setup.marks.read(&width_mark)?;
+    let mut cursors = FlatMap::new();
+    for partition in (0_i32..).take(layout.leaders.len()) {
+        let is_added = first_width.is_some_and(|width| u64::from(partition.unsigned_abs()) >= width);
+        let cursor = match checkpoints.load(partition, &mut setup.marks)? {
+            None if is_added => Cursor::added(partition),
+            stored => Cursor::new(partition, stored),
+        };
+        cursors.insert(partition, cursor);
+    }
     let past = Past::of(!checkpoints.stored().is_empty());
     readers::register(&mut setup, &format!("kafka\n{}", address.topic()), &name, past)?;
+    if first_width.is_none() {
+        setup.marks.raise(&width_mark, layout.leaders.len() as u64)?;
+    }
     let unacknowledged = Arc::new(AtomicUsize::new(0));
     let reader = Reader {
         address: address.clone(),
         topic_id: layout.id,
         mapper: RefCell::new(mapper),
-        cursors: RefCell::new((0..).zip(cursors).collect()),
+        cursors: RefCell::new(cursors),
         events: setup.events.clone(),
         unacknowledged: Arc::downgrade(&unacknowledged),
         outage: RefCell::default(),

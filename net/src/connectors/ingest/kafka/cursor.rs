@@ -48,7 +48,7 @@ impl Cursor {
         }
     }
 
-    /// Starts a partition that was added while the topic was being read.
+    /// Starts a partition that was added after the first run of this reader began.
     pub(super) fn added(partition: i32) -> Self {
         Self { is_new: false, ..Self::new(partition, None) }
     }

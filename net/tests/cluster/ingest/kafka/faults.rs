@@ -58,6 +58,15 @@ impl Fixture {
         self.brokers.bump_leader_epoch(TOPIC, 0);
     }
 
+    /// Discards the first batch of a partition, as retention does. It must have one record.
+    fn discard_first(&self, partition: i32) {
+        self.brokers.with_state(|state| {
+            let partition = state.partition_mut(TOPIC, partition).unwrap();
+            partition.log.remove(0);
+            partition.log_start_offset += 1;
+        });
+    }
+
     /// The client has a runtime of its own, so none of its tasks outlives the call.
     pub(super) fn with_client(&self, work: impl AsyncFnOnce(krafka::Kafka) -> krafka::Result<()>) {
         Runtime::new().unwrap().block_on(async { work(self.brokers.kafka().connect().await?).await }).unwrap();
@@ -282,4 +291,32 @@ fn offsets_that_a_new_leader_has_rewritten_are_an_error_whatever_their_times() {
     (3..=4).for_each(|number| kafka.produce(0, "a", number));
     kafka.ingest("").exits(1, &["new record at offset 1", "cannot tell", "repeat any"]);
     assert_eq!(get(&kafka.cluster, "a"), Some(2));
+}
+
+#[test]
+fn records_that_a_partition_added_between_two_runs_has_discarded_are_a_loss() {
+    let kafka = Fixture::start(1, 1);
+    kafka.produce(0, "a", 1);
+    kafka.ingest("").stop_at(&kafka.cluster, "a", 1).exits(0, &["errors: 0"]);
+    kafka.brokers.add_partitions(TOPIC, 3);
+    (1..=2).for_each(|number| kafka.produce(1, "b", number));
+    kafka.discard_first(1);
+    kafka.produce(2, "c", 1);
+    let mut ingest = kafka.ingest("");
+    ingest.wait_for_key(&kafka.cluster, "c", 1);
+    ingest.stop_at(&kafka.cluster, "b", 2).exits(1, &["lost offsets 0 to 0 of Kafka partition 1", "errors: 1,"]);
+    kafka.produce(1, "b", 3);
+    kafka.ingest("").stop_at(&kafka.cluster, "b", 3).exits(0, &["errors: 0"]);
+}
+
+#[test]
+fn a_partition_that_the_first_run_could_not_read_starts_at_its_earliest_record() {
+    let kafka = Fixture::start(1, 2);
+    kafka.produce(0, "a", 1);
+    (1..=2).for_each(|number| kafka.produce(1, "b", number));
+    kafka.discard_first(1);
+    kafka.brokers.with_state(|state| state.partition_mut(TOPIC, 1).unwrap().leader = -1);
+    kafka.ingest("").wait_for_key(&kafka.cluster, "a", 1);
+    kafka.brokers.set_leader(TOPIC, 1, 0);
+    kafka.ingest("").stop_at(&kafka.cluster, "b", 2).exits(0, &["errors: 0"]);
 }
