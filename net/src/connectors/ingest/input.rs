@@ -163,11 +163,12 @@ impl Input {
         self.held_bytes <= HELD_BYTES_MAX && (self.awaited().is_some() || self.held.len() < usize::from(AHEAD_MAX))
     }
 
-    /// Returns the result of an input that has ended; `None` while rows are still to be written.
-    pub(super) fn result(&self) -> Option<Result<(), String>> {
+    /// Returns the result of an input that has ended; `None` while rows are still to be written. `explain` makes the error for
+    /// one that is too short to be compared.
+    pub(super) fn result(&self, explain: fn(&str) -> String) -> Option<Result<(), String>> {
         match self.awaited().zip(self.highest) {
             Some((awaited, (highest, _))) => {
-                Some(Err(differs(&format!("it ends at number {highest}, and they have read through {awaited}"))))
+                Some(Err(explain(&format!("it ends at number {highest}, and they have read through {awaited}"))))
             }
             None => self.held.is_empty().then_some(Ok(())),
         }
@@ -217,6 +218,14 @@ pub(super) fn differs(symptom: &str) -> String {
     format!(
         "this input is not what earlier runs have read under this --source: {symptom}; its rows would be skipped as \
          duplicates, so give other input a new --source"
+    )
+}
+
+/// Returns the error for an input that a request to stop has cut short.
+pub(super) fn interrupted(symptom: &str) -> String {
+    format!(
+        "stopped before this input could be compared with earlier runs under this --source: {symptom}; send it again to \
+         continue"
     )
 }
 

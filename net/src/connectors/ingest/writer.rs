@@ -150,9 +150,10 @@ impl<'a> Writer<'a> {
                     ));
                 }
             }
+            let explain = if stopped_at.is_some() { input::interrupted } else { input::differs };
             if end.is_some()
                 && self.lanes.is_empty()
-                && let Some(checked) = self.input.as_ref().map_or(Some(Ok(())), Input::result)
+                && let Some(checked) = self.input.as_ref().map_or(Some(Ok(())), |input| input.result(explain))
                 && let Some(end) = end.take()
             {
                 self.seal();

@@ -56,6 +56,19 @@ fn a_producer_may_resend_from_the_middle_of_its_feed() {
 }
 
 #[test]
+fn a_stop_before_the_comparison_does_not_blame_the_input() {
+    let cluster = Cluster::start(&Shape::one());
+    count(&cluster, "--sequence n --source s", &rows(1, "abc")).exits(0, &[]);
+    let mut ingest = start(&cluster.native(1), "ingest - --sequence n --source s", &["INCR {k}"]);
+    // The error for the second row shows that the first has been read.
+    ingest.write(rows(1, "a") + "{\"k\": \"b\", \"n\": \"x\"}\n");
+    ingest.wait_for_output("invalid sequence number");
+    assert!(!ingest.stop().exits(1, &["stopped before this input could be compared"]).contains(OTHER_INPUT));
+    count(&cluster, "--sequence n --source s", &rows(1, "abcd")).exits(0, &["skipped: 3"]);
+    assert_eq!(counts(&cluster), [1; 4]);
+}
+
+#[test]
 fn a_message_for_what_is_not_defined_yet_keeps_its_number() {
     const DOOR: &str = "initial = 'shut'\n[[rule]]\nfrom = 'shut'\nevent = 'push'\nto = 'open'";
     let cluster = Cluster::start(&Shape::one());
