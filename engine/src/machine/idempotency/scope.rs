@@ -28,7 +28,8 @@ use crate::base::ids::Slot;
 use crate::machine::keys::kv::digest_of_record;
 use crate::machine::table::{Record, Table};
 
-/// Begins the name of a source that all users share. With such sources, ingest notices that another user has read a feed.
+/// Begins the name of a source that all users share, if `ingest-`, 16 lower-case hexadecimal digits and a dot follow. With such
+/// sources, ingest notices that another user has read a feed.
 pub const SHARED_PREFIX: &str = "ingest:";
 
 const MARKER: &[u8; 4] = b"\0usr";
@@ -63,7 +64,7 @@ impl Scope {
 
     /// Encodes the name of a source in this scope, unless all users share it.
     pub(super) fn encode_source(self, source: &[u8]) -> Option<Vec<u8>> {
-        (!source.starts_with(SHARED_PREFIX.as_bytes())).then(|| self.before(source))
+        (!is_shared(source)).then(|| self.before(source))
     }
 
     /// Returns the scope of a request id, if it has one, and the id without it.
@@ -83,6 +84,14 @@ impl Scope {
     fn before(self, id: &[u8]) -> Vec<u8> {
         [&MARKER[..], &self.0, id].concat()
     }
+}
+
+/// Whether the name of a source has the form that [`SHARED_PREFIX`] describes.
+fn is_shared(source: &[u8]) -> bool {
+    let rest = source.strip_prefix(SHARED_PREFIX.as_bytes()).and_then(|rest| rest.strip_prefix(b"ingest-"));
+    rest.and_then(<[u8]>::split_first_chunk::<16>).is_some_and(|(digits, rest)| {
+        digits.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f')) && rest.starts_with(b".")
+    })
 }
 
 /// Whether a request in one scope sees a record of the other (S1, S2).

@@ -280,6 +280,13 @@ mod tests {
     }
 
     #[test]
+    fn the_engine_knows_a_shared_mark_by_its_name() {
+        use quorate_engine::machine::scope::Scope;
+        let is_scoped = |mark: Mark| Scope::encode(mark.id(7).as_bytes(), Some("ann"), FeatureVersion::V7).is_some();
+        assert_eq!([Mark::new("abc", "runs"), Mark::shared("abc", "runs")].map(is_scoped), [true, false]);
+    }
+
+    #[test]
     fn only_a_finalized_cluster_gets_floors() {
         let reports = [r#"{"node":1}"#, r#"{"feature_version":3}"#, r#"{"feature_version":4}"#];
         let obstacles = reports.map(|json| obstacle_in(Outcome::Status { json }).unwrap());

@@ -86,8 +86,16 @@ fn a_write_takes_effect_once_whichever_attempt_lacks_its_scope() {
 
 #[test]
 fn the_ids_of_lanes_and_shared_sources_get_no_scope() {
-    for id in [&lane::encode(b"a", 1, LogTime(1))[..], b"ingest:feed#1"] {
+    for id in [&lane::encode(b"a", 1, LogTime(1))[..], b"ingest:ingest-ba7816bf8f01cfea.runs#1"] {
         assert_eq!(Scope::encode(id, Some("ann"), FeatureVersion::V7), None);
+    }
+}
+
+#[test]
+fn a_name_that_only_begins_like_a_shared_one_belongs_to_its_user() {
+    for id in ["ingest:feed#1", "ingest:ingest-orders-of-monday.a#1", "ingest:ingest-ba7816bf8f01cfea#1"] {
+        let mut state = State::new(ALL);
+        assert_eq!([ANN, BOB].map(|sender| add(&mut state, sender, id.as_bytes(), 1)), ["1", "2"], "{id}");
     }
 }
 
