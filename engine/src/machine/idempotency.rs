@@ -136,7 +136,7 @@ impl Requests {
                     sources.resend(at.slot, &message.source.stored());
                 }
             }
-            Some(message) => source::record(&mut self.sources, at.slot, (message, &write), turn),
+            Some(message) => source::record(&mut self.sources, at.slot, (message, &write, answer), turn),
             None => request::keep(&mut self.answered, at, id, &write, answer),
         }
     }

@@ -5,7 +5,8 @@
 //! in order within a slot.
 //!
 //! From feature version 7, each user has sources [of its own](super::scope). Their records also hold a digest of the write with the
-//! highest number, so that another write under that number is an error and not a duplicate.
+//! highest number, so that another write under that number is an error and not a duplicate. The digest of a write that has failed is
+//! stored inverted, so that its retry is an error too: the first reply may have been lost.
 //!
 //! A write that waits for a database ([`proposed`](crate::machine::proposed)) can be overtaken by later writes that do not. It
 //! is therefore checked against a second number, which excludes those.
@@ -30,6 +31,9 @@ pub const DUPLICATE: &str = "DUPLICATE";
 /// The error for a write that has the number of another.
 pub const REUSED: &str = "DUPLICATE the source has used this number for another write, so nothing was done; if it has \
                           restarted its count, give it a new name";
+/// The error for the retry of a write that has failed, and has used up its number.
+pub const FAILED: &str = "DUPLICATE this write has failed before, and was not tried again; to try it again, give it a higher \
+                          number";
 /// Ends a record with a digest, which makes its length odd.
 const HAS_DIGEST: u8 = 1;
 
@@ -74,7 +78,7 @@ pub(in crate::machine) struct SourceProgress {
     number: u64,
     /// The same without those that were [`Turn::Ahead`], if there were others.
     in_order: Option<u64>,
-    /// The request digest of the write with that number, if the source has a scope.
+    /// The request digest of the write with that number, if the source has a scope. Inverted if that write has failed.
     digest: Option<u64>,
 }
 
@@ -137,10 +141,10 @@ pub(super) fn repeat(
     answer: &mut AnswerSink<'_>,
 ) {
     let last = sources.get(slot, &message.source.stored()).filter(|last| last.number == message.number);
-    if last.and_then(|last| last.digest).is_none_or(|digest| is_retry(write, digest)) {
-        answer.word(DUPLICATE);
-    } else {
-        answer.error(REUSED);
+    match last.and_then(|last| last.digest).filter(|digest| !is_retry(write, *digest)) {
+        None => answer.word(DUPLICATE),
+        Some(digest) if is_retry(write, !digest) => answer.error(FAILED),
+        Some(_) => answer.error(REUSED),
     }
 }
 
@@ -184,14 +188,17 @@ pub(super) fn is_retryable(scope: Option<Scope>, write: &Command<'_>, answer: &[
     is_passing(why) || (scope.is_some() && is_curable(why) && is_own())
 }
 
-/// Records a write that has used up its number.
+/// Records a write that has used up its number. A replica that is installing a snapshot may have another answer, but is sent each
+/// record that changes.
 pub(super) fn record(
     sources: &mut Table<SourceProgress>,
     slot: Slot,
-    (Message { source, number }, write): (Message<'_>, &Command<'_>),
+    (Message { source, number }, write, answer): (Message<'_>, &Command<'_>, &[u8]),
     turn: Turn,
 ) {
-    raise(sources, slot, &source.stored(), (number, source.scope.map(|_| write.request_digest())), turn);
+    let has_failed = matches!(Answer::read(answer), Some((Answer::Error(_), _)));
+    let digest = source.scope.map(|_| write.request_digest()).map(|digest| if has_failed { !digest } else { digest });
+    raise(sources, slot, &source.stored(), (number, digest), turn);
 }
 
 /// Raises the record with this name to a number, whose write may have a digest.

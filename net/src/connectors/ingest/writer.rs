@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_client::clock;
 use quorate_client::wire::Level;
 use quorate_engine::ids::Slot;
-use quorate_engine::machine::source::REUSED;
+use quorate_engine::machine::source::{FAILED, REUSED};
 use quorate_engine::time::Instant;
 
 use super::attempt::{Arrival, Attempt};
@@ -339,15 +339,20 @@ impl<'a> Writer<'a> {
         let number = pending.number.filter(|_| self.input.is_some());
         let number = number.map(|number| number * WRITES_MAX as u64 + command.map_or(0, |index| index as u64 + 1));
         let input = self.input.as_mut().zip(number);
-        let was_refused = input.as_ref().is_some_and(|(input, number)| input.was_refused(*number));
+        // The cluster remembers a refusal only until the next write to its slot.
+        let was_refused = match (&verdict, pending.disorder) {
+            (Verdict::Duplicate, None) => input.as_ref().is_some_and(|(input, number)| input.was_refused(*number)),
+            (Verdict::Refused(why), _) => why == FAILED,
+            _ => false,
+        };
         if let (Some((input, number)), Verdict::Refused(_)) = (input, &verdict) {
             input.record_refused(number);
         }
         match (verdict, pending.disorder) {
             (Verdict::Written, _) => {}
-            (Verdict::Duplicate, None) if was_refused => self.reject(&format!(
-                "{}: skipped, because it was refused in an earlier run, which has used up its number; check the data, and \
-                 send the refused rows under a new --source",
+            _ if was_refused => self.reject(&format!(
+                "{}: skipped, because it was refused in an earlier run or attempt, which has used up its number; check the \
+                 data, and send the refused rows under a new --source",
                 label()
             )),
             (Verdict::Duplicate, None) => self.tally.duplicates += 1,

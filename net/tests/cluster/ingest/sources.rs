@@ -100,6 +100,17 @@ fn a_row_whose_refusal_has_used_up_its_number_is_an_error_in_later_runs_too() {
     ingest().exits(1, &["standard input:2", "refused in an earlier run"]);
 }
 
+/// A run that has lost the reply to a write leaves the same state as this other sender.
+#[test]
+fn a_refusal_that_ingest_has_not_seen_is_reported_by_the_retry() {
+    let cluster = Cluster::start(&Shape::one());
+    let mut resp = cluster.connect(1);
+    ask(&mut resp, "SET a text");
+    ask(&mut resp, "REQUEST.ID s#0");
+    assert!(ask(&mut resp, "INCR a").is_error("ERR"));
+    count(&cluster, "--sequence n --source s", &rows(0, "a")).exits(1, &["refused in an earlier run or attempt"]);
+}
+
 /// Creates a user with the rights that the manual lists for ingest, and returns its arguments.
 pub(super) fn create_user(cluster: &Cluster, user: &str) -> String {
     let line = format!("ACL SETUSER {user} on >secret ~? ~count:* ~ingest-* +@read +@write +request.session");

@@ -112,6 +112,16 @@ fn another_write_under_the_highest_number_is_an_error() {
 }
 
 #[test]
+fn the_retry_of_a_write_that_has_failed_is_an_error_from_feature_version_7() {
+    for (sender, again) in [(ANN, "-DUPLICATE"), (ANN_BEFORE, "DUPLICATE")] {
+        let mut state = State::new(ALL);
+        send(&mut state, sender, b"feed#1", &Command { value: b"text", ..Command::new(Op::Set, b"k") });
+        assert_eq!([1, 1].map(|number| add(&mut state, sender, b"feed#2", number)), ["-ERR", again]);
+        assert_eq!(send(&mut state, sender, b"feed#2", &Command::new(Op::Persist, b"k")), "DUPLICATE");
+    }
+}
+
+#[test]
 fn the_forms_in_which_ingest_repeats_a_write_are_duplicates() {
     let (mut state, set) = (State::new(ALL), Command::new(Op::Set, b"k"));
     send(&mut state, ANN, b"feed#1", &set);
