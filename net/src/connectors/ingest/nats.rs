@@ -4,7 +4,7 @@
 //! are not passed on twice. Each message is compared with the [`Checkpoint`] to detect gaps and reused sequence numbers.
 //!
 //! A stream stores a scheduled message twice: as its schedule, which is no event, and again when it is due. The server then deletes
-//! the schedule.
+//! the schedule. Where an acknowledgement would delete it sooner, it gets none, so schedules can fill the consumer. That is an outage.
 
 mod connection;
 mod consumer;
@@ -87,6 +87,8 @@ pub(super) fn open(mut setup: Setup<'_>, server: &str, stream: &str) -> Result<L
         accounted,
         has_schedules: false,
         has_warned_of_gap: false,
+        holds_schedules: false,
+        stalled_checks: 0,
     };
     let messages = block_on(&runtime, reader.subscribe())?;
     let ended = spawn_reader(setup.events, move || {
@@ -120,6 +122,10 @@ struct Reader {
     /// Whether the stream allows scheduled messages.
     has_schedules: bool,
     has_warned_of_gap: bool,
+    /// Whether the present consumer has delivered a schedule that stays unacknowledged.
+    holds_schedules: bool,
+    /// How many checks since the last delivery have found it full of those.
+    stalled_checks: u8,
 }
 
 impl Reader {
@@ -157,6 +163,7 @@ impl Reader {
         // After a power cut the consumer may instead be ahead of the stream, so the last message is always read again.
         let sequence = if self.passed > 0 { start.min(self.passed) } else { start };
         let messages = consumer.replace(&self.stream, Start { origin_ns: self.identity.origin_ns, sequence }).await?;
+        (self.holds_schedules, self.stalled_checks) = (false, 0);
         self.send(Event::Connected);
         Ok(messages)
     }
@@ -180,12 +187,14 @@ impl Reader {
                         return Ok(());
                     }
                     expected += 1;
+                    self.end_stall();
                     let position = Position { sequence: info.stream_sequence, time_ns: nanos(info.published), partition: None };
                     self.handle_message(message, position).await?;
                 }
                 Some(failure) = self.failures.recv() => return Err(failure),
                 _ = checks.tick() => {
                     self.check_stream().await?;
+                    self.check_stall().await?;
                     checks.reset();
                 }
             }
@@ -200,6 +209,7 @@ impl Reader {
         let is_schedule = message.headers.as_ref().is_some_and(|headers| headers.get(NATS_SCHEDULE).is_some());
         // Under the other policies an acknowledgement would delete the schedule before it is due.
         let needs_ack = !is_schedule || self.stream.cached_info().config.retention == RetentionPolicy::Limits;
+        self.holds_schedules |= !needs_ack;
         if sequence > self.passed {
             // The stream's first sequence tells a schedule that was deleted from a message that was discarded.
             if self.has_schedules && sequence > self.accounted + 1 {
@@ -281,6 +291,28 @@ impl Reader {
         Ok(())
     }
 
+    /// Reports an outage if the consumer is full although the writer has no message.
+    async fn check_stall(&mut self) -> Result<(), BrokerError> {
+        let may_stall = self.holds_schedules && self.unacknowledged.is_empty();
+        if !may_stall || !Consumer::find(&self.stream, &self.identity.reader).await?.is_full() {
+            self.end_stall();
+            return Ok(());
+        }
+        self.stalled_checks = self.stalled_checks.saturating_add(1);
+        if self.stalled_checks == STALLED_CHECKS_MIN {
+            let why = "the NATS stream delivers nothing, because schedules that are not due have used up the consumer's \
+                       max_ack_pending; keep fewer schedules, or use a stream with limits retention";
+            self.send(Event::Outage(why.to_owned()));
+        }
+        Ok(())
+    }
+
+    fn end_stall(&mut self) {
+        if std::mem::take(&mut self.stalled_checks) >= STALLED_CHECKS_MIN {
+            self.send(Event::Connected);
+        }
+    }
+
     fn rewound(&self, symptom: &str) -> BrokerError {
         let time = jiff::Timestamp::from_nanosecond(self.seen.time_ns.into()).unwrap_or_default();
         BrokerError::Fatal(format!(
@@ -344,4 +376,6 @@ fn nanos(time: DateTime) -> u64 {
 
 /// Deleting a stream does not always end its consumers' requests, so it is polled.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// At the first check, deliveries or acknowledgements may be on their way.
+const STALLED_CHECKS_MIN: u8 = 2;
 const RETRY_AFTER: Duration = Duration::from_millis(100);

@@ -57,6 +57,15 @@ impl Nats {
         });
     }
 
+    /// Publishes a schedule that is not due.
+    fn schedule(&self) {
+        self.with(async |context| {
+            let mut headers = async_nats::HeaderMap::new();
+            headers.insert("Nats-Schedule", "@at 2100-01-01T00:00:00Z");
+            Ok(context.publish_with_headers("S", headers, set("a", 1).into()).await?.await?)
+        });
+    }
+
     fn url(&self, prefix: &str) -> String {
         format!("{prefix}127.0.0.1:{}/S", self.0.port)
     }
@@ -401,17 +410,27 @@ fn a_schedule_is_no_event() {
     for (retention, kept) in [(RetentionPolicy::Limits, 3), (RetentionPolicy::WorkQueue, 1)] {
         let Some(nats) = Nats::start(Config { retention, ..Config::default() }) else { return };
         let cluster = Cluster::start(&Shape::one());
-        nats.with(async |context| {
-            let mut headers = async_nats::HeaderMap::new();
-            headers.insert("Nats-Schedule", "@at 2100-01-01T00:00:00Z");
-            Ok(context.publish_with_headers("S", headers, set("a", 1).into()).await?.await?)
-        });
+        nats.schedule();
         // The first of these stands for the copy that the server publishes when it is due.
         nats.publish(1..=2);
         nats.counting(&cluster, "s").has_counted(&cluster, 2, &["processed: 2,"]);
         let count = || nats.with(async |context| Ok(context.get_stream("S").await?.cached_info().state.messages));
         until("only the schedule stays in a queue", || (count() == kept).then_some(()));
     }
+}
+
+#[test]
+fn schedules_that_fill_the_consumer_are_an_outage() {
+    let queue = Config { retention: RetentionPolicy::WorkQueue, ..Config::default() };
+    let Some(mut nats) = Nats::start(queue) else { return };
+    nats.0.reconfigure("store_dir: store", "store_dir: store, limits { max_ack_pending: 20 }");
+    let cluster = Cluster::start(&Shape::one());
+    (0..19).for_each(|_| nats.schedule());
+    nats.deliver(&cluster, 2..=3);
+    nats.schedule();
+    nats.publish(4..=4);
+    Ingest::start(&cluster, &format!("{} --retry-for 1", nats.url("nats://"))).exits(1, &["schedules", "gave up"]);
+    assert_eq!(get(&cluster, "a"), Some(3));
 }
 
 #[test]

@@ -50,6 +50,14 @@ impl Consumer {
         self.info.as_ref().map(|info| info.delivered.stream_sequence)
     }
 
+    /// Whether messages wait because as many are unacknowledged as the consumer allows.
+    pub(super) fn is_full(&self) -> bool {
+        self.info.as_ref().is_some_and(|info| {
+            let limit = usize::try_from(info.config.max_ack_pending);
+            info.num_pending > 0 && limit.is_ok_and(|limit| (1..=info.num_ack_pending).contains(&limit))
+        })
+    }
+
     /// Returns the [origin](super::identity) of the stream, if the consumer carries it.
     pub(super) fn origin_ns(&self) -> Option<u64> {
         origin_ns_of(self.info.as_ref()?)
