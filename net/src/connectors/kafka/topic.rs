@@ -1,13 +1,14 @@
-//! What the brokers know about a topic: its id, leaders and offsets.
+//! What the brokers know about a topic: its id, settings, leaders and offsets.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use krafka::admin::{ConfigResource, DescribeConfigsOptions};
 use krafka::consumer::{AutoOffsetReset, Consumer, ConsumerBuilder, IsolationLevel};
 use krafka::producer::ProducerBuilder;
 use krafka::{ConsumerRecord, Kafka};
 
-use super::{BrokerError, RETRY_AFTER};
+use super::{BrokerError, REQUEST_TIMEOUT, RETRY_AFTER};
 
 pub(crate) struct Topic {
     kafka: Kafka,
@@ -45,6 +46,15 @@ impl Topic {
 
     pub(crate) fn producer(&self) -> ProducerBuilder {
         self.kafka.producer().metrics_push(false)
+    }
+
+    /// Returns the values of some settings, each `None` if the broker does not tell it to this user.
+    pub(crate) async fn settings<const N: usize>(&self, names: [&str; N]) -> [Option<String>; N] {
+        let (admin, resource) = (self.kafka.admin(), ConfigResource::topic(self.name()));
+        let options = DescribeConfigsOptions::default().config_names(names.map(str::to_owned).to_vec());
+        let described = admin.describe_configs([resource.clone()], options.timeout(REQUEST_TIMEOUT)).await;
+        let entries = described.ok().and_then(|mut all| all.remove(&resource)?.ok()).unwrap_or_default();
+        names.map(|name| entries.iter().find(|entry| entry.name == name).and_then(|entry| entry.value.clone()))
     }
 
     pub(crate) async fn layout(&self) -> Result<Layout, BrokerError> {

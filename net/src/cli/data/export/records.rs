@@ -1,7 +1,7 @@
 //! Turns changes into Kafka records and publishes them.
 //!
 //! A key's partition is its slot modulo the number of partitions when the export first ran. One batch per partition is in flight,
-//! which keeps the order. An event without a key goes to every partition, under a key for its group, which a compacted topic needs.
+//! which keeps the order. An event without a key goes to every partition, under a key for its group.
 //!
 //! A run has one idempotent producer, so Kafka drops a request that is repeated or comes late. What the producer cannot know, the
 //! partition's [tail](super::tail) tells.
@@ -33,9 +33,13 @@ use crate::connectors::blocking::block_on;
 use crate::connectors::feed::error::shown;
 use crate::connectors::kafka::{self, Address, BrokerError, REQUEST_TIMEOUT, Topic};
 
-/// Far below the usual `max.message.bytes`. The library splits a refused batch by itself, and may then publish a part although an
-/// earlier one has failed.
+/// For a topic whose `max.message.bytes` is unknown, and far below the usual one. The library splits a refused batch by itself, and
+/// may then publish a part although an earlier one has failed.
 const BATCH_BYTES: usize = 64 << 10;
+/// Holds a page of small changes, so that it takes one round trip even if all are of one key.
+const BATCH_BYTES_MAX: usize = 768 << 10;
+/// Keeps the library from cutting a batch. It counts up to five times as much for a small record, with the topic's name.
+const LIBRARY_BATCH_BYTES: usize = 8 * BATCH_BYTES_MAX;
 /// At most, for the lengths, offset and timestamp of a record.
 const RECORD_OVERHEAD_BYTES: usize = 32;
 /// Brokers close the connection on requests above 100 MiB.
@@ -49,6 +53,8 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
 const WATCH_TIME: Duration = Duration::from_secs(300);
 const RECREATED: &str = "the Kafka topic was deleted and recreated, truncated, or is in another cluster, so it lacks changes \
                          that were exported; to send the current keys, export with --snapshot under a new --name";
+const COMPACTED: &str = "the Kafka topic is compacted, so it would lose changes: a key's last record may be only an operand or \
+                         one field; set its cleanup.policy to delete";
 
 pub(super) struct Publisher {
     /// `None` after a failure.
@@ -81,6 +87,15 @@ impl Publisher {
         if layout.leaders.len() < width {
             return Err(RECREATED.to_owned());
         }
+        let [policy, bytes_max] = block_on(&runtime, topic.settings(["cleanup.policy", "max.message.bytes"]));
+        if policy.is_some_and(|policy| policy.contains("compact")) {
+            return Err(COMPACTED.to_owned());
+        }
+        // The last quarter is for the batch's header, and for a broker that compresses what does not shrink.
+        let bytes_max = bytes_max.and_then(|text| text.parse::<usize>().ok());
+        let batch_bytes = bytes_max.map_or(BATCH_BYTES, |bytes| BATCH_BYTES_MAX.min(bytes / 4 * 3));
+        let queues =
+            (0..).zip(0..width).map(|(partition, at)| Queue::new(partition, saved.offsets.get(at), batch_bytes));
         Ok(Self {
             topic: Some(topic),
             producer: None,
@@ -91,7 +106,7 @@ impl Publisher {
             watch_until: (!saved.offsets.is_empty()).then(|| Instant::now() + WATCH_TIME),
             can_read: true,
             prefix: prefix.into(),
-            queues: (0..).zip(0..width).map(|(partition, at)| Queue::new(partition, saved.offsets.get(at))).collect(),
+            queues: queues.collect(),
             queued: 0,
             published: 0,
         })
@@ -269,7 +284,7 @@ fn end_of(records: &[ConsumerRecord]) -> u64 {
 
 async fn producer(topic: &Topic) -> Result<Producer, BrokerError> {
     let builder = || {
-        let builder = topic.producer().batch_size(4 * BATCH_BYTES).buffer_memory(2 * RECORD_BYTES_MAX);
+        let builder = topic.producer().batch_size(LIBRARY_BATCH_BYTES).buffer_memory(2 * RECORD_BYTES_MAX);
         builder.linger(LINGER).max_block(REQUEST_TIMEOUT)
     };
     match timeout(REQUEST_TIMEOUT, builder().delivery_timeout(DELIVERY_TIMEOUT).build()).await {
@@ -330,14 +345,14 @@ struct Queue {
 }
 
 impl Queue {
-    fn new(partition: i32, saved: Option<&Range<u64>>) -> Self {
+    fn new(partition: i32, saved: Option<&Range<u64>>, batch_bytes: usize) -> Self {
         // Without saved offsets, nothing in the partition is known to be ours.
         let (start, end) = saved.map_or((u64::MAX, 0), |saved| (saved.start, saved.end));
         Self {
             partition,
             entries: VecDeque::new(),
             sent: Vec::new(),
-            batch_bytes: BATCH_BYTES,
+            batch_bytes,
             end,
             doubt_from: Some(start),
             holes: Vec::new(),

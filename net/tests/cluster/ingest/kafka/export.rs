@@ -1,5 +1,8 @@
 //! What `quorate export` publishes.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use serde_json::{Value, json};
 
 use super::{EXPORTER, Ingest, Kafka, TOPIC, gateway, set_exporter};
@@ -12,6 +15,13 @@ fn export(cluster: &Cluster, url: &str, flags: &[&str]) -> Ingest {
 
 fn limited_url(kafka: &Kafka, bytes_max: usize) -> String {
     format!("kafka://{}/{TOPIC}", gateway::start(&kafka.brokers, &gateway::Rule::BytesMax(bytes_max)))
+}
+
+/// Returns the URL of a topic that has a setting, and the length of the longest request for it.
+fn configured_url(kafka: &Kafka, name: &'static str, value: &str) -> (String, Arc<AtomicUsize>) {
+    let longest = Arc::new(AtomicUsize::new(0));
+    let rule = gateway::Rule::Setting(name, value.to_owned(), Arc::clone(&longest));
+    (format!("kafka://{}/{TOPIC}", gateway::start(&kafka.brokers, &rule)), longest)
 }
 
 fn wait_for_records(kafka: &Kafka, count: usize) -> Vec<Value> {
@@ -123,6 +133,43 @@ fn a_refused_batch_is_split() {
     let records = wait_for_records(&kafka, values.len());
     assert!(records.iter().map(|record| record["value"].as_str().unwrap()).eq(&values));
     exporter.stop().exits(0, &["changes exported: 500, gaps: 0, too large: 0"]);
+}
+
+#[test]
+fn a_compacted_topic_is_refused() {
+    let Some(kafka) = Kafka::mock(1) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    run(&mut cluster.connect(1), &["SET a 1"]);
+    let start = |policy: &str| export(&cluster, &configured_url(&kafka, "cleanup.policy", policy).0, &[]);
+    for policy in ["compact", "delete,compact"] {
+        start(policy).exits(1, &["is compacted", "cleanup.policy"]);
+    }
+    assert!(kafka.consume().is_empty());
+    let exporter = start("delete");
+    wait_for_records(&kafka, 1);
+    exporter.stop().exits(0, &["changes exported: 1,"]);
+}
+
+#[test]
+fn a_backlog_of_several_pages_goes_in_order_in_batches_that_fit_the_topic() {
+    let cluster = Cluster::start(&Shape::one());
+    let mut resp = cluster.connect(1);
+    let values: Vec<String> = (0..9_000).map(|number| number.to_string()).collect();
+    for chunk in values.chunks(100) {
+        let replies = resp.pipeline(chunk.iter().map(|value| vec!["SET", "a", value.as_str()]));
+        assert!(replies.iter().all(|reply| *reply == Reply::ok()));
+    }
+    for bytes_max in [20_000_usize, 300_000] {
+        let Some(kafka) = Kafka::mock(1) else { return };
+        let limit = bytes_max.to_string();
+        let (url, longest) = configured_url(&kafka, "max.message.bytes", &limit);
+        let exporter = export(&cluster, &url, &["--name", &format!("limit{limit}")]);
+        let records = wait_for_records(&kafka, values.len());
+        assert!(records.iter().map(|record| record["value"].as_str().unwrap()).eq(&values));
+        exporter.stop().exits(0, &["changes exported: 9000, gaps: 0, too large: 0"]);
+        let longest = longest.load(Ordering::Relaxed);
+        assert!((bytes_max / 3..=bytes_max).contains(&longest), "{longest} of {bytes_max} bytes");
+    }
 }
 
 #[test]

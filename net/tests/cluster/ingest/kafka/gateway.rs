@@ -1,17 +1,20 @@
-//! Adds what the mock broker lacks: standard version negotiation, TLS, SASL/PLAIN and a limit on the size of batches.
+//! Adds what the mock broker lacks: standard version negotiation, TLS, SASL/PLAIN, a topic's settings and a limit on the size of batches.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
+use super::TOPIC;
 use crate::security::Authority;
 
 const PRODUCE: u8 = 0;
 const METADATA: u8 = 3;
 const SASL_HANDSHAKE: u8 = 17;
 const API_VERSIONS: u8 = 18;
+const DESCRIBE_CONFIGS: u8 = 32;
 const SASL_AUTHENTICATE: u8 = 36;
 const MESSAGE_TOO_LARGE: u8 = 10;
 const UNSUPPORTED_VERSION: u8 = 35;
@@ -24,6 +27,8 @@ pub(super) enum Rule {
     Login(Arc<ServerConfig>, &'static [u8]),
     /// Refuses larger requests. Each must be for one partition.
     BytesMax(usize),
+    /// Tells this setting of the topic, and keeps the length of the longest request.
+    Setting(&'static str, String, Arc<AtomicUsize>),
 }
 
 impl Rule {
@@ -67,7 +72,11 @@ fn serve(mut client: impl Read + Write, broker: SocketAddr, ports: &[[u16; 2]], 
     loop {
         let request = read_frame(&mut client)?;
         let (api, correlation) = (request[1], &request[4..8]);
+        if let Rule::Setting(_, _, longest) = rule {
+            longest.fetch_max(request.len(), Ordering::Relaxed);
+        }
         let mut reply = match api {
+            DESCRIBE_CONFIGS => [correlation, described(rule).as_slice()].concat(),
             // The mock refuses these versions in a layout that the protocol does not allow.
             API_VERSIONS if request[3] > 2 => [correlation, &[0, UNSUPPORTED_VERSION], &[0; 4]].concat(),
             SASL_HANDSHAKE => [correlation, b"\0\0\0\0\0\x01\0\x05PLAIN"].concat(),
@@ -90,8 +99,9 @@ fn serve(mut client: impl Read + Write, broker: SocketAddr, ports: &[[u16; 2]], 
         if api == API_VERSIONS {
             // From version 4 on, the mock gives the leader epoch in ListOffsets the wrong size.
             replace(&mut reply, &[0, 2, 0, 0, 0, 5], &[0, 2, 0, 0, 0, 3]);
-            // Offer SASL in place of two requests about transactions.
-            replace(&mut reply, &[0, 25, 0, 0, 0, 1], &[0, SASL_HANDSHAKE, 0, 0, 0, 1]);
+            // Offer SASL or the settings in place of two requests about transactions.
+            let offered = if matches!(rule, Rule::Setting(..)) { DESCRIBE_CONFIGS } else { SASL_HANDSHAKE };
+            replace(&mut reply, &[0, 25, 0, 0, 0, 1], &[0, offered, 0, 0, 0, 1]);
             replace(&mut reply, &[0, 26, 0, 0, 0, 1], &[0, SASL_AUTHENTICATE, 0, 0, 0, 1]);
         } else if api == METADATA {
             for pair in ports {
@@ -101,6 +111,24 @@ fn serve(mut client: impl Read + Write, broker: SocketAddr, ports: &[[u16; 2]], 
         }
         write_frame(&mut client, &reply)?;
     }
+}
+
+/// Returns the body of a reply to DescribeConfigs 1.
+fn described(rule: &Rule) -> Vec<u8> {
+    let Rule::Setting(name, value, _) = rule else { panic!("the request was not offered") };
+    let push = |body: &mut Vec<u8>, text: &str| {
+        body.extend(u16::try_from(text.len()).unwrap().to_be_bytes());
+        body.extend(text.bytes());
+    };
+    // No throttling, one resource, no error, no message, and the type of a topic.
+    let mut body = vec![0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0xFF, 0xFF, 2];
+    push(&mut body, TOPIC);
+    body.extend(1_u32.to_be_bytes());
+    push(&mut body, name);
+    push(&mut body, value);
+    // Writable, set for the topic, not sensitive, and without synonyms.
+    body.extend([0_u8, 1, 0, 0, 0, 0, 0]);
+    body
 }
 
 fn replace(bytes: &mut [u8], from: &[u8], to: &[u8]) {
