@@ -2,6 +2,8 @@
 //!
 //! A batch is read from the feed and published; only then do the positions move. They are saved in the cluster, so a
 //! restart reads again what came after the last save, and skips what it finds at the end of the topic.
+//!
+//! While there is a backlog, a second thread reads one page ahead.
 
 mod entries;
 mod feed;
@@ -12,6 +14,7 @@ mod streams;
 mod tail;
 
 use std::sync::atomic::Ordering;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
@@ -119,8 +122,18 @@ impl Export<'_> {
         while !(retry.is_over)() {
             let batch = retry.run(|| self.source.read(&mut self.session))?;
             let mut open = self.session.positions.open_entries.clone();
-            self.publisher.queue(open.join(&batch, self.shape, |key| self.publisher.is_wanted(key))?);
-            self.flush(retry)?;
+            let (source, nodes, publisher) = (&mut self.source, &mut self.session.nodes, &mut self.publisher);
+            let shape = self.shape;
+            thread::scope(|scope| -> Result<(), String> {
+                if source.can_read_ahead() {
+                    // Without the thread, the next read fetches the page.
+                    let _ = thread::Builder::new().spawn_scoped(scope, || source.read_ahead(nodes));
+                }
+                let changes = open.join(&batch, shape, |key| publisher.is_wanted(key))?;
+                publisher.queue(changes);
+                retry.run(|| publisher.flush(&report))
+            })?;
+            self.session.set_topic(self.publisher.position());
             self.session.positions.open_entries = open;
             let gaps = self.source.advance(&mut self.session, batch);
             gaps.iter().for_each(|gap| report(gap));
@@ -167,7 +180,7 @@ impl Retry<'_> {
             } else if !std::mem::replace(&mut is_reported, true) {
                 warn([format!("{}; retrying", escaped(&why))]);
             }
-            std::thread::sleep(RETRY_AFTER);
+            thread::sleep(RETRY_AFTER);
         }
     }
 }

@@ -9,6 +9,7 @@ use quorate_engine::changes::COUNT_MAX;
 use quorate_engine::slots::SLOT_COUNT;
 
 use super::source::{Change, REFRESH_EVERY, Session, Source, fields, gap, text};
+use crate::cli::nodes::Nodes;
 use crate::cli::resp_client::{AskError, Reply};
 use crate::connectors::kafka::BrokerError;
 
@@ -19,6 +20,10 @@ pub(super) struct Feed {
     cursor: String,
     /// Where the last read ended.
     next: String,
+    /// Whether the feed had more changes then.
+    has_more: bool,
+    /// The page at `next`, if it was read ahead.
+    ahead: Option<Page>,
     /// Until a snapshot has caught up.
     prefix: Option<String>,
     refreshed_at: Instant,
@@ -47,7 +52,16 @@ impl Feed {
             }
         };
         let prefix = snapshot_prefix.map(str::to_owned);
-        Ok(Self { next: cursor.clone(), cursor, prefix, refreshed_at: Instant::now() })
+        Ok(Self { next: cursor.clone(), cursor, has_more: false, ahead: None, prefix, refreshed_at: Instant::now() })
+    }
+
+    fn page_at(&self, cursor: &str, nodes: &mut Nodes<'_>) -> Result<Page, BrokerError> {
+        let count = COUNT_MAX.to_string();
+        let mut request = vec!["FEED.READ", cursor, "RAW", "COUNT", count.as_str(), "BLOCK", "200"];
+        request.extend(self.prefix.iter().flat_map(|prefix| ["PREFIX", prefix]));
+        let request: Vec<&[u8]> = request.into_iter().map(str::as_bytes).collect();
+        let reply = nodes.ask_any(|asker| asker.ask(&request))?;
+        Page::parse(reply).ok_or_else(|| BrokerError::Fatal("unexpected reply to FEED.READ".to_owned()))
     }
 }
 
@@ -57,12 +71,10 @@ impl Source for Feed {
             session.nodes.refresh()?;
             self.refreshed_at = Instant::now();
         }
-        let count = COUNT_MAX.to_string();
-        let mut request = vec!["FEED.READ", self.cursor.as_str(), "RAW", "COUNT", count.as_str(), "BLOCK", "200"];
-        request.extend(self.prefix.iter().flat_map(|prefix| ["PREFIX", prefix]));
-        let request: Vec<&[u8]> = request.into_iter().map(str::as_bytes).collect();
-        let reply = session.nodes.ask_any(|asker| asker.ask(&request))?;
-        let page = Page::parse(reply).ok_or_else(|| BrokerError::Fatal("unexpected reply to FEED.READ".to_owned()))?;
+        let page = match self.ahead.take() {
+            Some(page) => page,
+            None => self.page_at(&self.cursor, &mut session.nodes)?,
+        };
         // A snapshot that was interrupted before its first save starts over, and may then lack keys that it has published.
         let mut changes = Vec::from_iter((self.cursor == SNAPSHOT).then(snapshot_start));
         let has_reset = page.events.iter().any(|event| event.iter().all(|(name, _)| name != "group"));
@@ -70,8 +82,17 @@ impl Source for Feed {
         let owner = |slot: u16| map.iter().find(|it| (it.slots[0]..=it.slots[1]).contains(&slot)).map(|it| it.group);
         changes.extend(page.events.into_iter().map(|fields| change(fields, owner)));
         self.next = page.next;
+        self.has_more = page.has_more;
         self.prefix.take_if(|_| !page.has_more);
         Ok(changes)
+    }
+
+    fn can_read_ahead(&self) -> bool {
+        self.has_more
+    }
+
+    fn read_ahead(&mut self, nodes: &mut Nodes<'_>) {
+        self.ahead = self.page_at(&self.next, nodes).ok();
     }
 
     fn advance(&mut self, session: &mut Session<'_>, changes: Vec<Change>) -> Vec<String> {

@@ -13,9 +13,18 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often the list of nodes is asked for.
 pub(super) const REFRESH_EVERY: Duration = Duration::from_secs(2);
 
-pub(super) trait Source {
+pub(super) trait Source: Send {
     /// Returns the next changes, and waits a moment if there are none.
     fn read(&mut self, session: &mut Session<'_>) -> Result<Vec<Change>, BrokerError>;
+
+    /// Whether [`Source::read_ahead`] would find changes without waiting.
+    fn can_read_ahead(&self) -> bool {
+        false
+    }
+
+    /// Fetches what the next read returns, while the changes of the last one are published. It moves no position, and leaves a
+    /// failure to that read.
+    fn read_ahead(&mut self, _nodes: &mut Nodes<'_>) {}
 
     /// Moves behind the changes of the last read, which have been published. Returns the gaps among them.
     fn advance(&mut self, session: &mut Session<'_>, changes: Vec<Change>) -> Vec<String>;
