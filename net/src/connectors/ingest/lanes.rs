@@ -72,10 +72,13 @@ impl Verdict {
         Self::Unknown(format!("outcome unknown: {cause}; not retried, as it could be applied twice"))
     }
 
-    /// Corrects the verdict on a retry. Below feature version 7, a refusal that an operator can cure uses up the write's number.
+    /// Corrects the verdict on a retry. A refusal that looks curable uses up the write's number if it comes from the application's
+    /// code, or below feature version 7.
     fn after(self, stall: Option<&Stall>) -> Self {
+        let has_failed = matches!(&self, Self::Refused(why) if why == source::FAILED);
+        let is_used_up = has_failed || matches!(self, Self::Duplicate);
         match stall {
-            Some(stall) if stall.may_use_number && matches!(self, Self::Duplicate) => Self::Refused(stall.why.clone()),
+            Some(stall) if stall.may_use_number && is_used_up => Self::Refused(stall.why.clone()),
             _ => self,
         }
     }
@@ -259,5 +262,18 @@ impl<T> Job<T> {
     fn is_nil_if_present(&self) -> bool {
         let command = Command::decode(&self.command).expect("it was encoded here").executed();
         command.op == Op::Set && command.flags.has(Flags::IF_ABSENT) && !command.flags.has(Flags::GET)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retry_whose_number_is_used_up_reports_the_first_refusal() {
+        let stall = Stall { may_use_number: true, ..Stall::new(Instant(0), "NOGROUP g".to_owned()) };
+        for verdict in [Verdict::Duplicate, Verdict::Refused(source::FAILED.to_owned())] {
+            assert!(matches!(verdict.after(Some(&stall)), Verdict::Refused(why) if why == stall.why));
+        }
     }
 }
