@@ -19,6 +19,11 @@ pub(super) fn get(shared: &Shared, key: &str) -> Result<Option<Vec<u8>>, String>
     Ok(get_with_version(shared, key)?.0)
 }
 
+/// Returns the value of a key, which is `first` unless a node has stored one before.
+pub(super) fn get_or_insert(shared: &Shared, key: &str, first: &[u8]) -> Result<Vec<u8>, String> {
+    update(shared, key, &|stored| Ok(stored.unwrap_or(first).to_vec()))
+}
+
 /// Computes the new value of a key from the stored one.
 pub(super) type Change<'a> = dyn Fn(Option<&[u8]>) -> Result<Vec<u8>, String> + 'a;
 
