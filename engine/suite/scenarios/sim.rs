@@ -74,6 +74,20 @@ fn a_machine_with_a_stream_is_replayed_and_repaired_at_the_daemons_defaults() {
 }
 
 #[test]
+fn leases_fence_buffers_and_machines_at_the_daemons_defaults() {
+    let features =
+        ["leased buffers", "leased machines", "no faults", "lazy followers", "resending", "!batch intervals"];
+    let points = [
+        "an event's write ran after its lease had changed hands",
+        "a retired source started its numbers again",
+        "a transition aborted a transaction",
+        "two users had the same request id",
+        "a consumer group read a leased machine's stream",
+    ];
+    search(&features, &mut points.into(), |missing| missing.is_empty());
+}
+
+#[test]
 fn events_are_read_before_their_emit_entry() {
     let features = ["machine streams", "takeovers", "!upgrade"];
     search(&features, &mut ["a consumer got events before their emit entry"].into(), |missing| missing.is_empty());

@@ -17,6 +17,7 @@ use super::workloads::leases::{Guest, GuestBook};
 use super::workloads::machines::Caller;
 use super::workloads::machines::trader::Trader;
 use super::workloads::sessions::SessionHolder;
+use super::workloads::tenants::{self, Tenant};
 use super::workloads::transactions::{Commits, Transactor};
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::group::Level;
@@ -49,6 +50,7 @@ pub(super) struct Client {
     trader: Option<Trader>,
     cache: Option<CacheClient>,
     flusher: Option<Flusher>,
+    tenant: Option<Tenant>,
     pub(super) session: Option<SessionHolder>,
 }
 
@@ -132,6 +134,10 @@ impl Client {
             let (number, mut rng) = (next(&all), own_rng(next(&all)));
             all.push(Self { session: Some(SessionHolder::new(plan, rng.fork())), ..Self::new(number, plan, rng) });
         }
+        for feature in tenants::FEATURES.into_iter().filter(|feature| plan.has(*feature)) {
+            let (number, mut rng) = (next(&all), own_rng(next(&all)));
+            all.push(Self { tenant: Some(Tenant::new(feature, names, rng.fork())), ..Self::new(number, plan, rng) });
+        }
         all
     }
 
@@ -153,6 +159,7 @@ impl Client {
             trader: None,
             cache: None,
             flusher: None,
+            tenant: None,
             session: None,
         }
     }
@@ -168,6 +175,7 @@ impl Client {
             }
             (None, None, None) if let Some(flusher) = &mut self.flusher => flusher.begin_era(),
             (None, None, None) if let Some(trader) = &mut self.trader => trader.begin_era(plan, names),
+            (None, None, None) if let Some(tenant) = &mut self.tenant => tenant.begin_era(names, self.rng.fork()),
             (None, None, None) => return false,
         }
         self.in_flight.take().is_some()
@@ -182,6 +190,7 @@ impl Client {
             (None, None, None, None) if self.flusher.is_some() => Feature::Transactions,
             (None, None, None, None) if self.trader.is_some() => Feature::Machines,
             (None, None, None, None) if self.session.is_some() => Feature::Leases,
+            (None, None, None, None) if let Some(tenant) = &self.tenant => tenant.workload(),
             (None, None, None, None) => Feature::Strings,
         }
     }
@@ -191,7 +200,7 @@ impl Client {
         self.in_flight.as_ref().is_some_and(|in_flight| in_flight.is_read)
     }
 
-    /// Passes an outcome to the transactor, producer, caller, trader or flusher, if it is one; returns the coverage point that it reaches.
+    /// Passes an outcome to a client that checks its own replies, unless it is a guest; returns the coverage point that it reaches.
     /// `at`: the true time, and the machine's version then.
     pub(super) fn check_answer(
         &mut self,
@@ -218,12 +227,15 @@ impl Client {
         if let Some(session) = &mut self.session {
             return session.hear(at.0, *id, answer);
         }
+        if let Some(tenant) = &mut self.tenant {
+            return tenant.hear(*id, answer);
+        }
         self.transactor.as_mut()?.hear(at.0, *id, answer, commits)
     }
 
     /// Whether its writes wait for the database in database-first seeds.
     pub(super) fn waits_for_database(&self) -> bool {
-        self.guest.is_none() && self.session.is_none()
+        self.guest.is_none() && self.session.is_none() && self.tenant.is_none()
     }
 
     /// Whether it checks its own answers, instead of recording a history.
@@ -236,6 +248,7 @@ impl Client {
             || self.cache.is_some()
             || self.flusher.is_some()
             || self.session.is_some()
+            || self.tenant.is_some()
     }
 
     pub(super) fn writes_strings(&self) -> bool {
@@ -279,6 +292,7 @@ impl Client {
             (None, None) if let Some(cache) = &mut self.cache => cache.begin(),
             (None, None) if let Some(flusher) = &self.flusher => flusher.next(),
             (None, None) if let Some(session) = &mut self.session => session.next(now),
+            (None, None) if let Some(tenant) = &mut self.tenant => tenant.next(),
             (None, None) => self.guest.as_mut().expect("only guests visit").next(&mut self.rng, self.number, now, book),
         };
         // Recorded as a read, so that it leaves no trace in the key histories.

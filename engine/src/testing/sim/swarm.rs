@@ -155,6 +155,10 @@ features! {
     WrongWallClocks "wrong wall clocks" Percent(30), excludes [FixedLeaders, NoFaults, Upgrade, WildClocks];
     /// Outages count against a lease below feature version 6, and its duration is not judged under the other faults.
     Sessions "sessions" Percent(50), excludes [Sparse, Upgrade, WildClocks, Losses];
+    /// Its rules are those of feature version 7.
+    LeasedBuffers "leased buffers" Percent(25), needs [Events], excludes [Upgrade];
+    /// Likewise.
+    LeasedMachines "leased machines" Percent(40), needs [MachineStreams], excludes [Upgrade];
 }
 
 struct Row {

@@ -20,6 +20,8 @@ pub(super) mod sessions;
 pub(super) mod sink;
 pub(super) mod sketches;
 pub(super) mod stops;
+pub(super) mod tenants;
+mod tenure;
 pub(super) mod transactions;
 pub(super) mod versions;
 pub(super) mod wal;

@@ -12,6 +12,8 @@
 //!
 //! Both check that each event's `INCR` runs once. The judge compares the replicas' digests meanwhile (Agreement).
 
+pub(in crate::testing::sim) mod feeder;
+
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

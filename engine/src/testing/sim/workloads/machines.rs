@@ -7,6 +7,7 @@
 //! [Traders](trader) check the features that need version 5 or 6.
 
 mod archivist;
+pub(in crate::testing::sim) mod bettor;
 mod book;
 mod consumer;
 mod deadlines;

@@ -91,6 +91,7 @@ fn follow(copy: &mut Copy, Change { event, key, details }: &Change<'_>) -> bool 
         "expire" | "persist" | "hset" | "hdel" | "hincrby" => {}
         "rpush" | "lpush" | "lpop" | "lmove" | "xadd" | "xtrim" | "zadd" | "zpopmin" | "zremrangebyscore"
         | "restore" | "changed" => {}
+        "xgroup-create" | "xreadgroup" | "xack" => {}
         event => panic!("no client does {event} here"),
     }
     true
