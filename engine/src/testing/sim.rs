@@ -49,6 +49,7 @@ mod regions;
 mod requests;
 mod routing;
 mod scheduled;
+mod slews;
 mod stale;
 mod storms;
 mod swarm;
@@ -263,6 +264,8 @@ struct Sim {
     undisturbed_until: u64,
     /// Until this time, no other lag begins.
     lagging_until: u64,
+    /// What time daemons have added to the rates of clocks, in parts per million.
+    slews: Vec<(NodeId, i64)>,
     /// Final writes and reads completed after the chaos.
     errands_done: usize,
     /// One key per group, for the final writes.
@@ -356,6 +359,7 @@ enum Event {
     Synced(NodeId, u64),
     Host(HostEvent),
     Clock(ClockEvent),
+    SlewsEnd,
     Survey,
     Memory,
     Trim,
@@ -440,6 +444,7 @@ impl Sim {
             is_healed: false,
             undisturbed_until: 0,
             lagging_until: 0,
+            slews: Vec::new(),
             errands_done: 0,
             last_keys: Vec::new(),
             moment: 0,
@@ -586,6 +591,7 @@ impl Sim {
             Event::Synced(node, nonce) => self.sync_wal(node, nonce),
             Event::Host(event) => self.handle_host_event(event),
             Event::Clock(event) => self.handle_clock_event(event),
+            Event::SlewsEnd => self.end_slews(),
             Event::Survey => self.survey(),
             Event::Upgrade => self.advance_upgrade(),
             Event::Memory => self.report_memory(),

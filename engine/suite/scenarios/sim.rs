@@ -24,6 +24,8 @@ const RARE_POINTS: &[(&str, &[&str])] = &[
     ("a session outlasted an outage", &["sessions", "pauses"]),
     ("a silent session ended", &["sessions"]),
     ("the clock of a stalled leader slowed down", &["wild clocks", "lease races"]),
+    ("a leader with a slewed clock was cut off", &["slewed clocks"]),
+    ("a read was answered while clocks were slewed", &["slewed clocks"]),
     ("a command was refused before an upgrade", &["upgrade", "flushes"]),
     ("a request found the memory full", &["full nodes"]),
     ("a leader had a full member", &["full nodes"]),
@@ -85,6 +87,12 @@ fn leases_fence_buffers_and_machines_at_the_daemons_defaults() {
         "a consumer group read a leased machine's stream",
     ];
     search(&features, &mut points.into(), |missing| missing.is_empty());
+}
+
+#[test]
+fn clocks_are_slewed_at_the_daemons_defaults() {
+    let features = ["slewed clocks", "local reads", "lazy followers", "resending", "!batch intervals", "!upgrade"];
+    search(&features, &mut ["a read was answered while clocks were slewed"].into(), |missing| missing.is_empty());
 }
 
 #[test]

@@ -64,6 +64,7 @@ const OF_WORKLOADS: &[&[&str]] = &[
     &super::upgrade::SOMETIMES,
     &super::faults::SOMETIMES,
     &super::races::SOMETIMES,
+    &super::slews::SOMETIMES,
     &transactions::SOMETIMES,
     &events::SOMETIMES,
     &events::feeder::SOMETIMES,

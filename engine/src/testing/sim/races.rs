@@ -6,7 +6,8 @@
 //! - Every other client only reads, so it never waits for a write. Half of all reads go to any node, such as a deposed leader.
 //! - Holders put off renewals until the lease is about to expire, so that renewal and expiry are in flight together.
 //!
-//! None of this breaks an assumption: messages and clients may take any time, and only wild clocks change their rate.
+//! None of this breaks an assumption: messages and clients may take any time, and only wild clocks change their rate by more
+//! than a [slew](super::slews).
 
 use core::time::Duration;
 
@@ -66,7 +67,11 @@ impl Sim {
     pub(super) fn lag(&mut self) {
         let key = self.rng.choice(self.histories.keys());
         let Some(key) = key.filter(|_| self.now >= self.lagging_until) else { return };
-        let (leader, lease) = (self.leader_of(self.owner_of(key.as_bytes())), nanos(self.plan.config.read_lease));
+        let group = self.owner_of(key.as_bytes());
+        if self.try_slew_leader(group) {
+            return;
+        }
+        let (leader, lease) = (self.leader_of(group), nanos(self.plan.config.read_lease));
         if self.plan.has(Feature::WildClocks) {
             self.slow_clock(leader);
             self.lagging_until = self.stall(leader) + lease;
@@ -78,6 +83,7 @@ impl Sim {
             let delay = self.rng.u64(lease..3 * lease);
             self.lagging_until = self.now + 3 * delay;
             self.links.lag((leader, peer), self.lagging_until, delay);
+            self.slew_against(peer);
             self.note(LINK_LAGGED);
         }
     }

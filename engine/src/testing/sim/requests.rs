@@ -5,7 +5,7 @@ use super::key::Asked;
 use super::node::{Inbound, Sent, client_of};
 use super::plan::{MS, Route};
 use super::swarm::Feature;
-use super::{End, Event, LossGen, Sim};
+use super::{End, Event, LossGen, Sim, slews};
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::slots::slot_of;
 use crate::group::output::{Outcome, Token};
@@ -130,6 +130,9 @@ impl Sim {
             Outcome::Refused(refusal) => self.note_refusal(refusal),
             Outcome::Unknown { .. } => self.note("an outcome was unknown"),
             Outcome::Accepted { .. } => self.note("a write was accepted and not waited for"),
+            Outcome::Done { .. } if !self.slews.is_empty() && self.clients[client].is_reading() => {
+                self.note(slews::READ)
+            }
             Outcome::Done { .. } => {}
         }
         if self.clients[client].is_guest() {

@@ -159,6 +159,7 @@ features! {
     LeasedBuffers "leased buffers" Percent(25), needs [Events], excludes [Upgrade];
     /// Likewise.
     LeasedMachines "leased machines" Percent(40), needs [MachineStreams], excludes [Upgrade];
+    SlewedClocks "slewed clocks" Percent(25), needs [LeaseRaces], excludes [WildClocks];
 }
 
 struct Row {

@@ -154,7 +154,8 @@ impl Sim {
         let Some(offset_ns) = clock.offset_ns().filter(|_| clock.is_agreed()) else { return false };
         let unix_ns = now.0.saturating_add_signed(offset_ns);
         // Without a majority, the time drifts with a monotonic clock.
-        let error_max_ns = SKEW_MAX_NS + nanos(TOLERANCE) + clocks.longest_round_trip_ns + self.now / 50;
+        let drift_ns = self.now * self.plan.drift_percent() / 100;
+        let error_max_ns = SKEW_MAX_NS + nanos(TOLERANCE) + clocks.longest_round_trip_ns + drift_ns;
         assert!(unix_ns.abs_diff(WALL_START_NS + self.now) <= error_max_ns, "at {}: {clock:?}", self.now);
         let (held, is_wrong) = (core::mem::take(held), clock.status().is_wrong());
         self.set_wall_clock(id, unix_ns);

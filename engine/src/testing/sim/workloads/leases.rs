@@ -12,11 +12,13 @@
 //! Other replies are checked only through the replica digests.
 //!
 //! # Time and units
-//! True time, in nanoseconds. A holder shortens its lease by more than the drift between any two clocks.
+//! True time, in nanoseconds. A holder shortens its lease by more than the drift between any two clocks. If clocks
+//! are slewed, it relies on all that the reply promises, by the slowest clock.
 
 use fastrand::Rng;
 
 use crate::base::ids::EntryId;
+use crate::base::time::held_ns;
 use crate::machine::answer::Answer;
 use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Flags, Op, push_item};
@@ -87,6 +89,7 @@ pub(in crate::testing::sim) struct GuestBook {
     is_lenient: bool,
     /// Under wild clocks no holder knows how long its lease lasts. Fencing still holds.
     is_untimed: bool,
+    has_slews: bool,
     /// The number of increments issued per counter; `answers` has the increment that got each reply.
     issued: FlatMap<u32, i64>,
     answers: FlatMap<(u32, i64), (u32, u32)>,
@@ -267,7 +270,7 @@ impl Guest {
             }
             (Some(Deed::Once { .. }), other) => panic!("an increment was answered {other:?}"),
             (Some(Deed::Lease { resource, verb, asked_at, ttl }), Answer::Map { .. }) => {
-                let until = asked_at + ttl * 95 / 100;
+                let until = asked_at + book.relied_ns(ttl);
                 if let LeaseVerb::Grant | LeaseVerb::Stage = verb {
                     let staged = (verb == LeaseVerb::Stage).then_some(0);
                     // Keep a lease that outlasts a failover.
@@ -288,7 +291,7 @@ impl Guest {
             }
             (Some(Deed::Renewal { resource, asked_at, ttl }), Answer::Int(1)) => {
                 self.lease.iter_mut().for_each(|held| held.since = asked_at);
-                book.renew(resource, (me, asked_at + ttl * 95 / 100));
+                book.renew(resource, (me, asked_at + book.relied_ns(ttl)));
             }
             (Some(Deed::Renewal { resource, .. }), Answer::Int(0)) => {
                 book.lose(resource, me, now);
@@ -316,7 +319,14 @@ impl Guest {
 impl GuestBook {
     pub(in crate::testing::sim) fn new(plan: &Plan) -> Self {
         let is_lenient = plan.faults.losses.is_some();
-        Self { is_lenient, is_untimed: is_lenient || plan.has(Feature::WildClocks), ..Self::default() }
+        let is_untimed = is_lenient || plan.has(Feature::WildClocks);
+        Self { is_lenient, is_untimed, has_slews: plan.has(Feature::SlewedClocks), ..Self::default() }
+    }
+
+    /// Returns for how long a holder relies on a lease.
+    fn relied_ns(&self, ttl: u64) -> u64 {
+        // The slowest clock has a slew of 10% and a drift of 0.8%.
+        if self.has_slews { held_ns(ttl) * 1000 / 892 } else { ttl * 95 / 100 }
     }
 
     fn give_up(&mut self, resource: u32, me: u32) {

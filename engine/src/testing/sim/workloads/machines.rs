@@ -176,6 +176,8 @@ pub(in crate::testing::sim) struct Caller {
     /// The number of a released call to send again before the next request, as a delayed copy would be.
     released: Option<u64>,
     has_wild_clocks: bool,
+    /// How much faster than true time other clocks may run.
+    drift_percent: u64,
     model: Model,
 }
 
@@ -206,6 +208,7 @@ impl Caller {
             has_lane,
             released: None,
             has_wild_clocks: plan.has(Feature::WildClocks),
+            drift_percent: plan.drift_percent(),
             model: Model::default(),
         })
     }
@@ -284,7 +287,8 @@ impl Caller {
             return None;
         };
         let elapsed_ns = now - model.last.1;
-        let age_ns_max = if self.has_wild_clocks { u64::MAX } else { model.last.0 + elapsed_ns + elapsed_ns / 50 };
+        let drift_ns = elapsed_ns * self.drift_percent / 100;
+        let age_ns_max = if self.has_wild_clocks { u64::MAX } else { model.last.0 + elapsed_ns + drift_ns };
         assert!((model.last.0..=age_ns_max).contains(&age_ns), "{age_ns} of {model:?}");
         assert!((model.version..=active.into()).contains(&version), "version {version} of {active}, {model:?}");
         let due = model.deadlines.extract_if(|_, deadline| *deadline <= age_ns).count() as u64;

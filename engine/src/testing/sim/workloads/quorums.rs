@@ -130,12 +130,16 @@ impl Sim {
     /// Holds back everything between a leader and the rest, with its connections intact. Returns until when.
     pub(in crate::testing::sim) fn stall(&mut self, leader: NodeId) -> u64 {
         let until = self.now + 2 * self.plan.patience_ns;
+        self.stall_until(leader, until);
+        until
+    }
+
+    pub(in crate::testing::sim) fn stall_until(&mut self, leader: NodeId, until: u64) {
         for other in self.other_nodes(leader) {
             self.links.stall(leader, other, until);
             self.links.stall(other, leader, until);
         }
         self.core.iter_mut().for_each(|core| core.cut_off(leader, until, true));
-        until
     }
 
     /// An operator requests new values of N, R and W.

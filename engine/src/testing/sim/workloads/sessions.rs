@@ -7,7 +7,7 @@
 //! - Once it is silent, a rival gets the lease after the group has answered promptly for that duration and [`LATE_NS`].
 //!
 //! # Time and units
-//! True time, in nanoseconds. Clocks drift by less than 2%.
+//! True time, in nanoseconds. The checks allow for the [drift](Plan::drift_percent) of clocks.
 
 use fastrand::Rng;
 
@@ -47,6 +47,7 @@ pub(in crate::testing::sim) struct SessionHolder {
     service: Service,
     /// The renewals of other clients can stop logged time while this one gets prompt answers.
     is_only_holder: bool,
+    drift_percent: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -104,6 +105,7 @@ impl SessionHolder {
             sent: Moment::default(),
             service: Service::default(),
             is_only_holder: plan.guests == 0,
+            drift_percent: plan.drift_percent(),
         }
     }
 
@@ -169,7 +171,7 @@ impl SessionHolder {
             Phase::Renewing { renewed, .. } if matches!(answer, Answer::Int(0)) || error.ends_with(b"has ended") => {
                 let served_ns = self.service.advance(now).served_ns - renewed.served_ns;
                 assert!(
-                    served_ns >= self.ttl_ns / 100 * 98,
+                    served_ns >= self.ttl_ns / 100 * (100 - self.drift_percent),
                     "a session ended after {served_ns} ns of service: {self:?}"
                 );
                 (Phase::Acquiring, None)
@@ -189,7 +191,7 @@ impl SessionHolder {
     fn extend_run(&self, run: Option<PromptRun>, now: u64, epoch: Epoch) -> PromptRun {
         let run = run.filter(|run| run.epoch == epoch && now - run.last_sent_at <= PROMPT_NS);
         let first_answered_at = run.map_or(now, |run| run.first_answered_at);
-        let is_late = self.sent.at > first_answered_at + self.ttl_ns / 100 * 102 + LATE_NS;
+        let is_late = self.sent.at > first_answered_at + self.ttl_ns * 100 / (100 - self.drift_percent) + LATE_NS;
         assert!(!(is_late && self.is_only_holder), "a silent session has not ended at {now}: {self:?}");
         PromptRun { epoch, first_answered_at, last_sent_at: self.sent.at }
     }

@@ -26,19 +26,21 @@ pub(super) struct Deadlines {
     answered_at: u64,
     has_wild_clocks: bool,
     lag_max_ns: u64,
+    drift_percent: u64,
 }
 
 impl Deadlines {
     pub(super) fn new(plan: &Plan) -> Self {
         let lag_max_ns = if plan.has(Feature::WrongWallClocks) { TIME_ERROR_MAX_NS } else { LAG_MAX_NS };
-        Self { has_wild_clocks: plan.has(Feature::WildClocks), lag_max_ns, ..Self::default() }
+        // Clocks drift by less than 1%.
+        let drift_percent = 1 + plan.slew_percent();
+        Self { has_wild_clocks: plan.has(Feature::WildClocks), lag_max_ns, drift_percent, ..Self::default() }
     }
 
     /// Checks the reply to an input, and returns the coverage point that it reaches.
     pub(super) fn check_input(&mut self, now: u64, order: &Order, new: &Totals) -> Option<&'static str> {
-        // Clocks drift by less than 1%.
-        let wall_min = WALL_START_NS + self.answered_at / 100 * 99 - self.lag_max_ns;
-        let wall_max = WALL_START_NS + now / 100 * 101 + TIME_ERROR_MAX_NS;
+        let wall_min = WALL_START_NS + self.answered_at / 100 * (100 - self.drift_percent) - self.lag_max_ns;
+        let wall_max = WALL_START_NS + now / 100 * (100 + self.drift_percent) + TIME_ERROR_MAX_NS;
         assert!(self.has_wild_clocks || new.wall_ns >= wall_min, "the wall time lags: {new:?}, {self:?}");
         assert!(self.has_wild_clocks || new.wall_ns <= wall_max, "the wall time is ahead: {new:?}, {self:?}");
         let due = self.timers.extract_if(|_, deadline| *deadline <= new.wall_ns).count() as u64;
