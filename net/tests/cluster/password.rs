@@ -94,7 +94,8 @@ fn a_daemon_without_the_password_cannot_take_the_place_of_a_node() {
     (1..=4).for_each(|node| wait_until_ready(&cluster, node));
     until("it is stored", || (log_in(&cluster, 1, "first")?.ask(&["SET", "k", "v"]) == Reply::ok()).then_some(()));
     for node in [4, 3] {
-        cluster.node_mut(node).kill();
+        cluster.node(node).signal(Signal::SIGTERM);
+        assert!(cluster.node_mut(node).end().success());
         cluster.node(node).lose_disk();
         ["", "second"].into_iter().for_each(|given| assert_refused(&mut cluster, node, [given, "first"]));
         if node == 4 {
