@@ -1,4 +1,4 @@
-//! Requests that feature version 5 logs, digests or forwards differently, or first allows.
+//! Requests that are logged in several entries, digested in parts, or forwarded without their script.
 
 use super::ALL;
 use crate::daemons::{Cluster, until};
@@ -28,16 +28,7 @@ pub(super) fn write(cluster: &Cluster, step: u64) {
     }
 }
 
-pub(super) fn assert_large_write_is_refused_below_version_5(cluster: &Cluster, version: u8) {
-    if version >= 5 {
-        return;
-    }
-    let reply = write_5_mb(cluster);
-    assert!(reply.error().contains("for one log entry"), "{reply:?}");
-    assert_eq!(ask(cluster, 1, "EXISTS {large}0 {large}99"), Reply::Int(0));
-}
-
-pub(super) fn assert_finalized(cluster: &Cluster) {
+pub(super) fn assert_large_writes_and_loaded_scripts_work(cluster: &Cluster) {
     assert_eq!(write_5_mb(cluster), Reply::ok());
     assert_eq!(ask(cluster, 3, "EXISTS {large}0 {large}99"), Reply::Int(2));
     // On a loaded host a link may count as down for a moment.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use nix::sys::signal::Signal;
 use quorate::client::ClientOptions;
 
-use super::{binary_of, cli};
+use super::{cli, released};
 use crate::admin::wait_until_ready;
 use crate::daemons::{Cluster, Shape, until};
 use crate::load::Load;
@@ -13,7 +13,6 @@ use crate::operator::wait_for_log;
 use crate::password::UNPROVED;
 use crate::resp::Reply;
 
-const RELEASE: &str = "QUORATE_SIXTH_RELEASE";
 const PASSWORD: &str = "the-password";
 const NODES: [u16; 3] = [1, 2, 3];
 
@@ -66,11 +65,11 @@ fn upgrade_with_voters(voters: &[u16]) {
     let shape = Shape::three().core(voters).partitions(4).suspicion("2 s").password(PASSWORD);
     let mut cluster = Cluster::launch(&shape, &[false; 3]);
     for node in NODES {
-        cluster.node_mut(node).binary = Some(binary_of(RELEASE));
+        cluster.node_mut(node).binary = Some(released());
         cluster.node_mut(node).start();
     }
     wait_for_members(&cluster);
-    let release = || Some(binary_of(RELEASE));
+    let release = || Some(released());
     for (node, binary) in [(3, None), (1, None), (2, None), (3, release()), (1, release()), (1, None), (3, None)] {
         replace_under_load(&mut cluster, node, binary);
     }
