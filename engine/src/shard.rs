@@ -203,7 +203,7 @@ impl<O: Copy> Shard<O> {
 
     /// Passes the latest configuration of a group to its replica. [`Shard::retry_parked`] should follow.
     pub fn reconfigure(&mut self, host: &mut impl Host<O>, group: GroupId) {
-        self.review_resending(&*host);
+        self.name_sender(&*host);
         if let Some(update) = self.pending.router.table().get(group) {
             self.following.messages.on_reconfigured(host.now(), group);
             let outputs = self.engine.handle_group_news(host.now(), group, update);
@@ -252,7 +252,7 @@ impl<O: Copy> Shard<O> {
         let now = host.now();
         self.scheduler().begin_default_turn();
         self.engine.set_idle(is_idle);
-        self.review_resending(&*host);
+        self.name_sender(&*host);
         if self.is_stopping {
             self.engine.refuse_lines();
             self.pending.blocking.stop(host);

@@ -6,14 +6,14 @@
 //! ```
 //!
 //! The waiters for one [condition](waiting) share one blocking read, and are served in the order of their arrival. An attempt
-//! that writes is a *claim*. The router finds out what became of one that is not answered. If it does not resend writes, the claim has a
-//! [request id](senders) and is repeated here. Only a request that was in hand at a panic is never repeated.
+//! that writes is a *claim*. The router finds out what became of one that is not answered, so an attempt is repeated here only if
+//! it has had no effect. A request that was in hand at a panic is never repeated.
 //!
-//! From feature version 4 the read also reserves its key: the leader lets no other request take from it until the queue has read
+//! The read also reserves its key: the leader lets no other request take from it until the queue has read
 //! again, or has released it. The read lists the first waiters, and the leader wakes those of all CPUs in the order of their arrival.
 //! A pop that spans many slots *probes* them with concurrent reads, and skips the empty ones.
 //!
-//! From feature version 6 the read of an `XREAD` answers with the entries that have unblocked it, which a later attempt might not
+//! The read of an `XREAD` answers with the entries that have unblocked it, which a later attempt might not
 //! find. A waiter for one stream needs no attempt then. A waiter for several falls back on those entries.
 //!
 //! At a node that is cut off, an attempt may stay unanswered for long. Its client then gets an error at its deadline, and the waiter
@@ -21,17 +21,15 @@
 //!
 //! # Invariants
 //! I1. A waiter has at most one attempt, and ends only when that has ended.
-//! I2. A lane has at most one claim, and its numbers rise.
-//! I3. A queue with a waiting member has a read in flight or due, or an attempt that it has caused.
+//! I2. A queue with a waiting member has a read in flight or due, or an attempt that it has caused.
 //!
 //! # Time and units
 //! This node's monotonic clock. A client that has left is noticed within [`RENEWAL`].
 //!
 //! # Bounds
-//! As many waiters as the CPU allows requests to wait. A claim is repeated for [`RETRY_FOR`], half as long as its receipt lasts.
+//! As many waiters as the CPU allows requests to wait. An attempt that is refused is repeated for [`RETRY_FOR`] at most.
 
 pub(super) mod long_polls;
-mod senders;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -40,7 +38,6 @@ use std::sync::Arc;
 use super::failures::is_panic;
 use super::router::{Effect, Task};
 use super::{Code, Failed, Host, Position, Response};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, NodeId, Slot};
 use crate::base::planted::{self, collections as bugs};
 use crate::base::slots::slot_of;
@@ -53,7 +50,6 @@ use crate::machine::collections::waiting::{self, Attempt, Hints, Holder, Listed}
 use crate::machine::command::{Command, Op, push_item};
 use crate::machine::extension::Encoded;
 use crate::util::id_map::IdMap;
-use senders::{Sender, Ticket};
 
 const RENEWAL: Duration = Duration::from_secs(3);
 const RETRY_FOR: Duration = Duration::from_secs(30);
@@ -94,7 +90,6 @@ pub(super) struct Blocking<O> {
     /// The numbers of the queues, by encoded condition.
     numbers: BTreeMap<Vec<u8>, u64>,
     last_number: u64,
-    sender: Sender,
     deadlines: BTreeSet<(Instant, u64)>,
     retries: BTreeSet<(Instant, Errand)>,
     due: VecDeque<Errand>,
@@ -152,10 +147,7 @@ struct Pending {
     part: usize,
     /// The queue that has caused it; `None` while the parts are tried for the first time.
     queue: Option<u64>,
-    /// Once it is sent as a claim.
-    ticket: Option<Ticket>,
     until: Instant,
-    is_in_doubt: bool,
 }
 
 #[derive(Debug)]
@@ -170,13 +162,12 @@ struct Queue {
 
 impl<O: Copy> Blocking<O> {
     pub(super) fn new(settings: &Settings) -> Self {
-        let (waiters, queues, numbers, sender, deadlines, retries, due, releases) = Default::default();
+        let (waiters, queues, numbers, deadlines, retries, due, releases) = Default::default();
         Self {
             waiters,
             queues,
             numbers,
             last_number: 0,
-            sender,
             deadlines,
             retries,
             due,
@@ -184,10 +175,6 @@ impl<O: Copy> Blocking<O> {
             sweep_at: None,
             listed_max: Listed::count_max(settings.value_bytes_max),
         }
-    }
-
-    pub(super) fn leave_resending_to_router(&mut self) {
-        self.sender.leave_resending_to_router();
     }
 
     pub(super) fn set_cut_off(&mut self, is_cut_off: bool) {
@@ -281,13 +268,10 @@ impl<O: Copy> Blocking<O> {
     }
 
     pub(super) fn take_due(&mut self, host: &impl Host<O>, node: NodeId) -> Option<Due> {
-        let has_hints = host.feature_version() >= FeatureVersion::V4;
         loop {
             let due = match self.due.pop_front()? {
-                Errand::Attempt(number) => self.attempt_of(host, (node, has_hints), number),
-                Errand::Read(queue) => {
-                    self.read_of(host.now(), queue, has_hints.then(|| Holder { node, cpu: host.cpu_id(), queue }))
-                }
+                Errand::Attempt(number) => self.attempt_of(number),
+                Errand::Read(queue) => self.read_of(host.now(), Holder { node, cpu: host.cpu_id(), queue }),
                 Errand::Probe(number, part) => {
                     Some(self.waiters[&number].parts[part].probe(Errand::Probe(number, part)))
                 }
@@ -299,23 +283,18 @@ impl<O: Copy> Blocking<O> {
         }
     }
 
-    fn attempt_of(&mut self, host: &impl Host<O>, (node, has_hints): (NodeId, bool), number: u64) -> Option<Due> {
+    fn attempt_of(&mut self, number: u64) -> Option<Due> {
         let Waiter { parts, level, attempt, .. } = self.waiters.get_mut(&number)?;
-        let attempt = attempt.as_mut()?;
+        let attempt = attempt.as_ref()?;
         let part = &mut parts[attempt.part];
-        let (command, after) = (part.command.command(), core::mem::take(&mut part.after));
-        let bytes = if command.op.is_write() {
-            let old = attempt.ticket.filter(|_| !planted::is(bugs::CLAIM_RENUMBERED));
-            let ticket = *attempt.ticket.insert(old.unwrap_or_else(|| self.sender.take_ticket(host, node)));
-            let hints = Hints { is_woken: attempt.queue.is_some(), is_only_copy: !attempt.is_in_doubt };
-            self.sender.claim((ticket, if has_hints { hints } else { Hints::default() }), part.fence, &command)
-        } else {
-            part.command.as_bytes().to_vec()
-        };
-        Some(Due { errand: Errand::Attempt(number), slot: slot_of(command.key), command: bytes, level: *level, after })
+        let (slot, after) = (slot_of(part.command.command().key), core::mem::take(&mut part.after));
+        let command =
+            if part.is_write() { part.claim(attempt.queue.is_some()) } else { part.command.as_bytes().to_vec() };
+        Some(Due { errand: Errand::Attempt(number), slot, command, level: *level, after })
     }
 
-    fn read_of(&mut self, now: Instant, number: u64, holder: Option<Holder>) -> Option<Due> {
+    fn read_of(&mut self, now: Instant, holder: Holder) -> Option<Due> {
+        let number = holder.queue;
         let queue = self.queues.get_mut(&number)?;
         let Some(last) = queue.members.last().map(|last| &self.waiters[last]) else {
             queue.has_read = false;
@@ -325,8 +304,7 @@ impl<O: Copy> Blocking<O> {
         let patience = last.deadline.since(now).clamp(RETRY_AFTER, RENEWAL);
         let idle = queue.members.iter().map(|member| &self.waiters[member]).filter(|waiter| waiter.attempt.is_none());
         let listed = idle.take(self.listed_max).map(|it| Listed { waited: now.since(it.since), wanted: it.wanted });
-        let reservation = holder.and_then(|holder| holder.reserve(&queue.condition.command(), listed));
-        queue.reservation = reservation;
+        queue.reservation = holder.reserve(&queue.condition.command(), listed);
         let condition = queue.reservation.as_ref().unwrap_or(&queue.condition).command();
         Some(Due::read(Errand::Read(number), &Command { time: nanos(patience).cast_signed(), ..condition }))
     }
@@ -398,7 +376,7 @@ impl<O: Copy> Blocking<O> {
         self.review(number);
     }
 
-    /// Keeps I3 for a queue, or removes it if it is empty.
+    /// Keeps I2 for a queue, or removes it if it is empty.
     fn review(&mut self, number: u64) {
         let Some(queue) = self.queues.get_mut(&number).filter(|queue| !queue.has_read && queue.attempt_count == 0)
         else {
@@ -417,25 +395,24 @@ impl<O: Copy> Blocking<O> {
 
     fn record_attempt(&mut self, host: &mut impl Host<O>, number: u64, response: &Response<'_>) {
         let (now, Some(waiter)) = (host.now(), self.waiters.get_mut(&number)) else { return };
-        let Some(attempt) = &mut waiter.attempt else { return };
+        let Some(attempt) = waiter.attempt else { return };
         let has_left = waiter.is_abandoned || waiter.origin.is_some_and(|origin| host.has_left(origin, true));
         if let Response::Failed(failed) = response {
-            attempt.is_in_doubt |= failed.may_have_run;
+            if failed.may_have_run && waiter.parts[attempt.part].is_write() {
+                let text =
+                    format!("UNKNOWN an element may have been popped; the last attempt failed with: {}", failed.text);
+                return self.finish(host, number, &Failed::unknown(Code::Timeout, text).into());
+            }
             let is_passing =
                 !matches!(failed.code, Code::OutOfMemory | Code::TooLarge | Code::CrossSlot | Code::NotBuilt);
-            let must_know = attempt.is_in_doubt || (waiter.origin.is_none() && !waiter.is_abandoned);
-            let is_wanted = must_know || (is_passing && now < waiter.deadline && !has_left);
-            let is_safe = !attempt.is_in_doubt || attempt.ticket.is_none_or(Ticket::is_repeatable);
-            if is_wanted && is_safe && now < attempt.until && !is_panic(&failed.text) {
+            let is_giving_back = waiter.origin.is_none() && !waiter.is_abandoned;
+            let is_wanted = is_giving_back || (is_passing && now < waiter.deadline && !has_left);
+            if is_wanted && now < attempt.until && !is_panic(&failed.text) {
                 self.retries.insert((now.saturating_add(RETRY_AFTER), Errand::Attempt(number)));
                 return;
             }
-            let text =
-                format!("UNKNOWN an element may have been popped; the last attempt failed with: {}", failed.text);
-            let unknown = attempt.is_in_doubt.then(|| Failed::unknown(Code::Timeout, text).into());
-            return self.finish(host, number, unknown.as_ref().unwrap_or(response));
         }
-        let (Pending { part, .. }, Response::Done(at, answer)) = (*attempt, response) else {
+        let (Pending { part, .. }, Response::Done(at, answer)) = (attempt, response) else {
             return self.finish(host, number, response);
         };
         if let Some((woken_at, entries)) = waiter.woken_by.take().filter(|_| !has_left && !waiting::has_entries(answer))
@@ -476,8 +453,7 @@ impl<O: Copy> Blocking<O> {
 
     fn end_attempt(&mut self, number: u64) {
         let waiter = self.waiters.get_mut(&number).expect("the caller has looked it up");
-        let Some(Pending { queue, ticket, .. }) = waiter.attempt.take() else { return };
-        ticket.inspect(|ticket| self.sender.release(*ticket));
+        let Some(Pending { queue, .. }) = waiter.attempt.take() else { return };
         queue.map(|queue| self.queues.entry(queue).and_modify(|queue| queue.attempt_count -= 1));
     }
 
@@ -487,7 +463,7 @@ impl<O: Copy> Blocking<O> {
         waiter.wanted = waiting::wanted_by(&waiter.parts[0].command.command());
         let parts = waiter.parts.iter().enumerate();
         // The leader holds back the answer to a coherent read, and this read is shared.
-        let wants_entries = host.feature_version() >= FeatureVersion::V6 && waiter.level != Level::Coherent;
+        let wants_entries = waiter.level != Level::Coherent;
         let conditions_of = |command: Command<'_>| {
             let next_reads = wants_entries.then(|| waiting::next_reads(&command)).flatten();
             next_reads.unwrap_or_else(|| waiting::conditions(&command))
@@ -566,7 +542,7 @@ impl<O: Copy> Waiter<O> {
 
     fn respond(&self, host: &mut impl Host<O>, response: &Response<'_>) {
         let Some(origin) = self.origin else { return };
-        let effect = if self.parts[0].command.command().op.is_write() { Effect::Write } else { Effect::None };
+        let effect = if self.parts[0].is_write() { Effect::Write } else { Effect::None };
         if !self.queues.is_empty() {
             host.set_blocked(origin, false);
         }
@@ -580,7 +556,7 @@ impl<O: Copy> Waiter<O> {
             return;
         }
         // A claim that is only due is still sent.
-        let failed = if self.attempt.is_some_and(|attempt| self.parts[attempt.part].command.command().op.is_write()) {
+        let failed = if self.attempt.is_some_and(|attempt| self.parts[attempt.part].is_write()) {
             let text =
                 "UNKNOWN an element may have been popped: this node cannot reach most others; connect to another node";
             Failed::unknown(Code::Timeout, text)
@@ -596,6 +572,21 @@ impl<O: Copy> Waiter<O> {
 }
 
 impl Part {
+    fn is_write(&self) -> bool {
+        self.command.command().op.is_write()
+    }
+
+    /// Encodes its write as a claim. `is_woken`: a condition has held for its waiter.
+    fn claim(&self, is_woken: bool) -> Vec<u8> {
+        let claim = Hints { is_woken, is_only_copy: true }.claim(&self.command.command());
+        if self.fence.is_none() {
+            return claim.as_bytes().to_vec();
+        }
+        let mut bytes = Vec::new();
+        Carried { fence: self.fence, request: None }.around(claim.as_bytes()).encode_into(&mut bytes);
+        bytes
+    }
+
     /// Whether an attempt has found nothing before `at`. A shared read can be older than a waiter, and must not answer it then.
     fn was_empty_before(&self, at: Position) -> bool {
         self.empty_at.is_some_and(|empty| (empty.group, empty.loss_gen) == (at.group, at.loss_gen) && empty.id < at.id)
@@ -619,7 +610,7 @@ impl Due {
 
 impl Pending {
     fn new(now: Instant, part: usize, queue: Option<u64>) -> Self {
-        Self { part, queue, ticket: None, until: now.saturating_add(RETRY_FOR), is_in_doubt: false }
+        Self { part, queue, until: now.saturating_add(RETRY_FOR) }
     }
 }
 

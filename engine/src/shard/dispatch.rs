@@ -9,7 +9,6 @@ use super::pending::Requester;
 use super::router::{Action, Admission, Effect, Executor, Failure, InFlight, Path, StoredTask, Task};
 use super::versions::{Submission, Versions};
 use super::{BrokenChains, Chain, Code, Failed, Host, Intact, Response, Shard, Source, polls};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{CpuId, GroupId, NodeId};
 use crate::base::poison;
 use crate::base::slots::slot_of;
@@ -26,15 +25,13 @@ use crate::machine::extension::{Encoded, transaction};
 use crate::machine::leases::lease::LeaseVerb;
 use crate::machine::watches::WatchList;
 
-/// The longest body of a request frame that every release accepts: 16 MiB, and the head, id and token that nodes put around it.
+/// The longest body of a request frame that a client sends: 16 MiB, and the head, id and token that nodes put around it.
 pub const REQUEST_BYTES_MAX: u32 = (16 << 20) + (64 << 10);
-/// The longest that this release accepts.
+/// The longest that a node accepts.
 #[doc(hidden)]
 pub const LARGE_REQUEST_BYTES_MAX: u32 = REQUEST_BYTES_MAX + (16 << 20);
 /// The longest command that fits a frame to another CPU or node, with room for its head. Claims and envelopes may exceed it.
 const SENT_BYTES_MAX: usize = LARGE_REQUEST_BYTES_MAX as usize - (1 << 10);
-/// The same below feature version 5.
-const SENT_BYTES_MAX_V4: usize = SENT_BYTES_MAX - (16 << 20);
 
 impl<O: Copy> Shard<O> {
     /// Executes a command, and delivers the outcome to `origin`.
@@ -201,7 +198,7 @@ impl<O: Copy> Shard<O> {
             host.count(Source::Published);
             self.engine.record_ingress(task.group, host.is_stationary(origin));
             self.pending.finish_read(host, requester, (task.group, id), &self.scratch);
-        } else if is_too_large(&self.engine, task) {
+        } else if task.bytes.len() > SENT_BYTES_MAX {
             self.pending.refuse(host, requester, too_large(task));
         } else if self.pending.is_chain_broken(&*host, requester) {
             self.pending.refuse(host, requester, BrokenChains::refusal());
@@ -296,7 +293,7 @@ impl<O: Copy> Shard<O> {
         task: &Task<'_>,
         chain: Chain,
     ) {
-        if is_too_large(&self.engine, task) {
+        if task.bytes.len() > SENT_BYTES_MAX {
             self.pending.complete(host, token, &too_large(task).into());
         } else if !host.forward_chained(link, token, task, chain) {
             self.pending.complete(host, token, &Failed::overload("the connection to the leader").into());
@@ -342,7 +339,7 @@ impl<O: Copy> Shard<O> {
         };
         let Some(token) = self.pending.begin(host, requester, Executor::Here, task) else { return };
         let is_absolute = task.command.is_absolute();
-        let serial = if task.hops == 0 && self.pending.router.is_resending() {
+        let serial = if task.hops == 0 {
             let is_ordinary = matches!(level, Level::Commit | Level::Accepted) && until.is_none() && !is_absolute;
             if is_ordinary && self.try_append_routed(host, &Request { level, ..task.request(token) }, task) {
                 return;
@@ -603,15 +600,7 @@ fn is_publishable(task: &Task<'_>) -> bool {
     task.command.op == Op::Get && task.hops == 0
 }
 
-#[inline]
-fn is_too_large(engine: &Engine, task: &Task<'_>) -> bool {
-    let len = task.bytes.len();
-    len > SENT_BYTES_MAX_V4 && (len > SENT_BYTES_MAX || engine.feature_version() < FeatureVersion::V5)
-}
-
 #[cold]
 fn too_large(task: &Task<'_>) -> Failed {
-    let len = task.bytes.len();
-    let max = if len > SENT_BYTES_MAX { SENT_BYTES_MAX } else { SENT_BYTES_MAX_V4 };
-    (&Refusal::CommandTooLarge { len, max }).into()
+    (&Refusal::CommandTooLarge { len: task.bytes.len(), max: SENT_BYTES_MAX }).into()
 }

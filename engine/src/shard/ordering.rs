@@ -9,7 +9,6 @@ mod misses;
 use super::pending::Requester;
 use super::router::{Effect, Floor, Read, ReadQueue, Session, Task};
 use super::{Host, Position, Shard};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::planted;
 use crate::base::time::Instant;
@@ -135,13 +134,12 @@ impl<O: Copy> Shard<O> {
         Some(order)
     }
 
-    /// Whether a read may be logged, and may have a write behind it. Only a write that is resent outlives its leader.
+    /// Whether a read may be logged, and may have a write behind it.
     #[inline]
     fn may_log(&self, arrival: &Arrival, read: &Task<'_>) -> bool {
         arrival.may_log
             && arrival.is_pipelined
             && !arrival.reads_here
-            && self.pending.router.is_resending()
             && read.level == Level::Commit
             && read.bytes.len() <= LOGGED_BYTES_MAX
             && transaction::can_log(&read.command)
@@ -164,8 +162,7 @@ impl<O: Copy> Shard<O> {
         {
             eviction.record(now, self.pending.router.table().group_of(part.0), &command);
         }
-        let may_ask = is_home && self.engine.feature_version() != FeatureVersion::V1;
-        self.pending.router.queue_read(now, queue, request, part, may_ask);
+        self.pending.router.queue_read(now, queue, request, part, is_home);
     }
 
     /// Begins a pass of calls to [`Shard::answer_read`] and its like, for any queues, with no other call between them. The lease
@@ -244,7 +241,6 @@ mod tests {
     use crate::base::slots::SlotMap;
     use crate::config::Config;
     use crate::engine::Engine;
-    use crate::protocol::serial::SenderId;
     use crate::shard::{KeyRules, versions::Versions};
 
     const BEHIND_WRITES: Option<Order> = Some(Order::Submit(Floor::InFlight));
@@ -270,8 +266,7 @@ mod tests {
     fn busy_orders_of<const N: usize>(answer_bytes: usize, pipeline: [Op; N]) -> [Option<Order>; N] {
         let own = ReplicaId { node: NodeId(1), incarnation: Incarnation(1) };
         let engine = Engine::new(Config::default().build().unwrap(), own, Vec::new());
-        let mut shard = Shard::<()>::new(engine, Versions::new(""), SlotMap::new(1).unwrap(), KeyRules::default());
-        shard.pending.router.start_resending(SenderId(2));
+        let shard = Shard::<()>::new(engine, Versions::new(""), SlotMap::new(1).unwrap(), KeyRules::default());
         let (mut session, queue) = (Session::default(), ReadQueue::default());
         session.record_read(answer_bytes);
         core::array::from_fn(|at| {

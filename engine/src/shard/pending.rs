@@ -89,8 +89,7 @@ impl<O: Copy> Pending<O> {
         Self {
             own,
             // Room for the requests that wait in the engine, and as many elsewhere.
-            router: Router::new(own.node, slots, settings.request_timeout, settings.waiters_max.saturating_mul(2))
-                .returning_unrouted(settings.is_resending()),
+            router: Router::new(own.node, slots, settings.request_timeout, settings.waiters_max.saturating_mul(2)),
             gathers: Gathers::new(settings.waiters_max),
             polls: Polls::new(),
             held: HeldReplies::new(settings.request_timeout),

@@ -31,7 +31,6 @@ impl<O: Copy> Shard<O> {
             && self.rules.keeps_levels()
             && self.rules.unwritable.is_empty()
             && !self.pending.held.is_outrun(group)
-            && self.pending.router.is_resending()
             && !self.table().is_split(group)
             && host.other_owner(group).is_none()
             && !self.pending.is_chain_broken(&*host, Requester::Host(origin));

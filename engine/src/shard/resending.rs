@@ -4,7 +4,6 @@ use super::dispatch::path_to;
 use super::pending::{Pending, Requester};
 use super::router::{Connection, Executor, Inquiry, Path, Task};
 use super::{Code, Failed, Host, Position, Response, Shard};
-use crate::base::feature::FeatureVersion;
 use crate::base::scheduler::{Backlog, Job};
 use crate::group::output::Token;
 use crate::group::{Level, Request};
@@ -13,15 +12,11 @@ use crate::machine::receipts::Verdict;
 use crate::protocol::serial::{SenderId, Serial};
 
 impl<O: Copy> Shard<O> {
-    /// Starts to give writes a serial, once every node can read it.
+    /// Names this process in its serials, when the host first tells the time.
     #[inline]
-    pub(super) fn review_resending(&mut self, host: &impl Host<O>) {
-        if !self.pending.router.is_resending()
-            && self.engine.settings().is_resending()
-            && self.engine.feature_version() >= FeatureVersion::V4
-        {
-            self.pending.router.start_resending(SenderId::new(self.pending.node(), host.wall_clock_ns()));
-            self.pending.blocking.leave_resending_to_router();
+    pub(super) fn name_sender(&mut self, host: &impl Host<O>) {
+        if !self.pending.router.has_sender() {
+            self.pending.router.set_sender(SenderId::new(self.pending.node(), host.wall_clock_ns()));
             if self.engine.has_read_through() {
                 self.pending.router.expect_passing();
             }
@@ -58,11 +53,7 @@ impl<O: Copy> Shard<O> {
     ) -> Serial {
         // A write may wait for a load, or for the timers of an instance.
         let may_wait = self.engine.has_read_through() || !self.engine.settings().machines().is_empty();
-        if may_wait && task.hops == 0 && self.engine.feature_version() >= FeatureVersion::V5 {
-            serial.with_connection(requester.connection(host))
-        } else {
-            serial
-        }
+        if may_wait && task.hops == 0 { serial.with_connection(requester.connection(host)) } else { serial }
     }
 
     pub(super) fn send_inquiries(&mut self, host: &mut impl Host<O>) {

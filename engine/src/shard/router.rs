@@ -66,8 +66,6 @@ pub use task::{Effect, StoredTask, Task};
 
 /// How much longer than the leader a node waits before it gives up on a forwarded request.
 pub const EXECUTOR_GRACE: Duration = Duration::from_secs(1);
-/// How long a leader that was replaced for failing may still answer. It knows within milliseconds, or is lost.
-const REPLACED_GRACE: Duration = Duration::from_millis(100);
 /// How soon a node that refused a request as not being the leader is tried again.
 const RESEND_AFTER: Duration = Duration::from_millis(5);
 /// The same while another node is taking over. The new leader is tried as soon as it is known.
@@ -83,8 +81,6 @@ const NEVER: Instant = Instant(u64::MAX);
 pub struct Router<O> {
     node: NodeId,
     request_timeout: Duration,
-    /// Whether a forwarded request goes back to its sender while this node knows nothing of its group.
-    returns_unrouted: bool,
     /// That of the last request that was routed. Each gets a later one, so deadlines tell the order of arrival.
     last_deadline: Instant,
     table: RoutingTable,
@@ -167,7 +163,6 @@ impl<O: Copy> Router<O> {
         Self {
             node,
             request_timeout,
-            returns_unrouted: false,
             last_deadline: Instant(0),
             table: RoutingTable::new(slots),
             requests: Requests::new(requests_max, slots.partition_count()),
@@ -181,11 +176,6 @@ impl<O: Copy> Router<O> {
             read_indexes: ReadIndexes::new(slots.group_count()),
             distances: Arc::default(),
         }
-    }
-
-    /// Has a node that has just started refuse forwarded requests as a former leader does, so that their senders try again.
-    pub(crate) fn returning_unrouted(self, returns_unrouted: bool) -> Self {
-        Self { returns_unrouted, ..self }
     }
 
     /// Requests for a leader whose link is down are parked from now on, although its connection may look open.
@@ -210,14 +200,10 @@ impl<O: Copy> Router<O> {
             && active.leader != before
         {
             self.has_new_leader = true;
-            // A former leader that is still a member was healthy when it stepped down, and will answer.
-            let is_healthy = active.has_node(before);
-            if !is_healthy && !self.is_resending() {
-                self.requests.abandon(group);
-            }
-            let grace = if is_healthy { EXECUTOR_GRACE } else { REPLACED_GRACE } + self.distances.round_trip(before);
-            // Its successor can tell what it has executed.
-            let late = if !is_healthy && self.is_resending() { now } else { now.saturating_add(grace) };
+            // A former leader that is still a member was healthy when it stepped down, and will answer. Otherwise its successor
+            // can tell what it has executed.
+            let grace = EXECUTOR_GRACE + self.distances.round_trip(before);
+            let late = if active.has_node(before) { now.saturating_add(grace) } else { now };
             self.requests.shorten_deadlines(Executor::Node(before), group, late);
         }
         retired
@@ -234,7 +220,8 @@ impl<O: Copy> Router<O> {
         path_to: impl FnOnce(NodeId) -> Option<Path<L>>,
     ) -> Option<Action<L>> {
         let Some(leader) = self.table.leader(task.group) else {
-            let goes_back = self.returns_unrouted && task.hops > 0 && self.table.route(task.group) == Route::Unformed;
+            // A node that has just started refuses as a former leader does, so that the sender tries again.
+            let goes_back = task.hops > 0 && self.table.route(task.group) == Route::Unformed;
             return Some(Action::Fail(if goes_back { Failure::Refused } else { Failure::Unreachable }));
         };
         if task.hops > 0 {
@@ -344,8 +331,8 @@ impl<O: Copy> Router<O> {
             let at = if self.parked.first(group).is_some_and(|first| first.deadline <= now) { NEVER } else { now };
             let open = leader.filter(|leader| self.is_open(group, *leader, at));
             let route = open.and_then(|leader| Some((leader, path_to(leader, group)?)));
-            let (executed, until) =
-                (self.overtaking_all(group), if route.is_some() || leader.is_none() { NEVER } else { now });
+            let executed = self.requests.lanes().unawaited(group);
+            let until = if route.is_some() || leader.is_none() { NEVER } else { now };
             while let Some(parked) = self.parked.pop_until(group, until) {
                 let action = match route {
                     None => Action::Fail(Failure::Unreachable),
@@ -362,12 +349,6 @@ impl<O: Copy> Router<O> {
         }
         self.release_held(now, &mut unparked);
         unparked
-    }
-
-    /// Returns the latest request for a group that overtakes the refused writes of every connection.
-    fn overtaking_all(&self, group: GroupId) -> u64 {
-        let lanes = self.requests.lanes();
-        if self.is_resending() { lanes.unawaited(group) } else { lanes.executed(group) }
     }
 
     /// Names a request that the host sends to `executor` itself, once; `None` if too many are in flight.
@@ -446,7 +427,7 @@ impl<O: Copy> Router<O> {
         let members = self.table.active(group).into_iter().flat_map(|active| &active.members);
         let is_reached = |node| node == self.node || (is_connected(node, group) && !self.distances.is_down(node));
         let have = members.filter(|member| member.node != leader && is_reached(member.node)).count();
-        self.is_resending() && have as u64 >= need && self.requests.kept_until(token).is_some_and(|until| now < until)
+        have as u64 >= need && self.requests.kept_until(token).is_some_and(|until| now < until)
     }
 
     /// Parks a request that was not executed in its old place, or returns it to be ended. Its lane stays closed to the same node
@@ -517,18 +498,19 @@ impl<O: Copy> Router<O> {
 
     /// A forwarded read waits for the next leader. A write may have been appended, so it is in doubt or ends (R2).
     fn give_up(&mut self, now: Instant, token: Token) -> Option<(InFlight<O>, Failure)> {
-        if self.try_doubt(now, token) || self.requests.try_extend(now, token) {
+        let is_blind = planted::is(planted::router::WRITE_RESENT);
+        if (!is_blind && self.try_doubt(now, token)) || self.requests.try_extend(now, token) {
             return None;
         }
         let mut sequence = None;
         if self.requests.get(token)?.effect == Effect::Write {
             self.requests.record_unanswered(token, None);
-        } else if self.is_resending() {
+        } else {
             // It stays behind the writes in doubt that it must see.
             sequence = self.requests.record_refused(token, now);
         }
         let (kept, request) = (self.requests.take_kept(token), self.requests.take(token)?);
-        let is_safe = request.effect == Effect::None || planted::is(planted::router::WRITE_RESENT);
+        let is_safe = request.effect == Effect::None || is_blind;
         let Some((task, deadline)) = kept.filter(|(_, deadline)| is_safe && *deadline > now) else {
             return Some((request, Failure::Unanswered(request.executor)));
         };

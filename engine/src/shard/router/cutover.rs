@@ -120,7 +120,7 @@ impl<O: Copy> Router<O> {
         for &group in groups {
             let (first, lanes) = (self.table.first_group(group), self.requests.lanes());
             let is_idle = self.draining_in(first).all(|source| lanes.is_idle(source)) && !self.awaits_update(first);
-            let (executed, overtakers) = (self.overtaking_all(group), lanes.overtakers(group));
+            let (executed, overtakers) = (lanes.unawaited(group), lanes.overtakers(group));
             while let Some(parked) = self.parked.pop_until(group, if is_idle { NEVER } else { now }) {
                 let action = match is_idle {
                     false => Action::Fail(Failure::Unreachable),

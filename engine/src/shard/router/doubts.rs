@@ -38,9 +38,9 @@ pub(crate) enum Inquiry<L> {
 }
 
 impl<O: Copy> Router<O> {
-    /// Gives writes a serial from now on.
-    pub(crate) fn start_resending(&mut self, sender: SenderId) {
-        self.requests.numbers_mut().enable(sender);
+    /// Sets the sender that the serials of this CPU name. A write that is sent before that has no serial.
+    pub(crate) fn set_sender(&mut self, sender: SenderId) {
+        self.requests.numbers_mut().sender = Some(sender);
     }
 
     /// Notes that leaders may let the writes of different connections pass each other.
@@ -49,8 +49,8 @@ impl<O: Copy> Router<O> {
     }
 
     #[inline]
-    pub(crate) fn is_resending(&self) -> bool {
-        self.requests.numbers().is_enabled()
+    pub(crate) fn has_sender(&self) -> bool {
+        self.requests.numbers().sender.is_some()
     }
 
     /// Returns the serial that this CPU has given to a write in flight.
@@ -85,17 +85,13 @@ impl<O: Copy> Router<O> {
     /// Has later requests wait for those that the local engine has not answered, now that it no longer leads their group.
     #[cold]
     pub(crate) fn handle_deposed(&mut self, group: GroupId) {
-        if self.is_resending() {
-            self.requests.enter_local_in_lane(group);
-        }
+        self.requests.enter_local_in_lane(group);
     }
 
     /// Has a claim wait for another CPU as long as that may be in doubt about it.
     pub(crate) fn extend_for_claim(&mut self, now: Instant, token: Token) {
-        if self.is_resending() {
-            let longest = 2 * self.request_timeout + CLAIM_PATIENCE + EXECUTOR_GRACE;
-            self.requests.wait_until(token, now.saturating_add(longest));
-        }
+        let longest = 2 * self.request_timeout + CLAIM_PATIENCE + EXECUTOR_GRACE;
+        self.requests.wait_until(token, now.saturating_add(longest));
     }
 
     /// Puts a write in doubt, if it has a serial and time left. Returns whether it is in doubt.
@@ -284,12 +280,12 @@ mod tests {
 
     #[test]
     fn a_node_without_a_route_sends_a_forwarded_request_back() {
-        let route = |resends, hops| {
-            let (router, write) = just_started();
+        let route = |hops| {
+            let (mut router, write) = just_started();
             let task = Task { hops, ..Task::new(GroupId(0), Slot(0), &write) };
-            router.returning_unrouted(resends).route(Instant(0), (), &task, |_| None::<Path<()>>)
+            router.route(Instant(0), (), &task, |_| None::<Path<()>>)
         };
-        assert_eq!(route(true, 1), Some(Action::Fail(Failure::Refused)));
-        assert_eq!([route(true, 0), route(false, 1)], [Some(Action::Fail(Failure::Unreachable)); 2]);
+        assert_eq!(route(1), Some(Action::Fail(Failure::Refused)));
+        assert_eq!(route(0), Some(Action::Fail(Failure::Unreachable)));
     }
 }

@@ -35,8 +35,6 @@ struct Lane {
     in_flight: usize,
     /// The sequence number of the last request.
     last: u64,
-    /// Requests up to this one are no longer waited for.
-    abandoned: u64,
     /// The latest request that may have been executed.
     executed: u64,
     overtakers: Overtakers,
@@ -140,14 +138,9 @@ impl Lanes {
         })
     }
 
-    /// Returns the latest request that may have been executed. Resending an earlier write would reorder the two.
-    pub(super) fn executed(&self, group: GroupId) -> u64 {
-        self.lanes.get(group).map_or(0, |lane| lane.executed.max(lane.blocking.last().copied().unwrap_or(0)))
-    }
-
     /// Returns the latest request that may have been executed, of those that the lane does not wait for.
     pub(super) fn unawaited(&self, group: GroupId) -> u64 {
-        self.lanes.get(group).map_or(0, |lane| lane.abandoned.max(lane.blocking.last().copied().unwrap_or(0)))
+        self.lanes.get(group).and_then(|lane| lane.blocking.last().copied()).unwrap_or(0)
     }
 
     pub(super) fn overtakers(&self, group: GroupId) -> Option<&Overtakers> {
@@ -165,7 +158,6 @@ impl Lanes {
     /// Closes a lane until a request has ended. One without a ticket becomes its last.
     pub(super) fn close_for(&mut self, group: GroupId, ticket: Option<Ticket>) -> Ticket {
         let lane = self.lane(group);
-        let ticket = ticket.filter(|ticket| (lane.abandoned + 1..=lane.last).contains(&ticket.sequence));
         let Ticket { sequence, is_awaited } = ticket.unwrap_or(Ticket { sequence: lane.last + 1, is_awaited: false });
         lane.blocking.remove(&sequence);
         lane.in_flight += usize::from(!is_awaited);
@@ -176,7 +168,7 @@ impl Lanes {
 
     /// Records that a write which its leader did not answer may have been executed.
     pub(super) fn record_unanswered(&mut self, group: GroupId, ticket: Ticket, connection: Connection) {
-        if let Some(lane) = self.lane_of(group, ticket) {
+        if let Some(lane) = self.lanes.get_mut(group) {
             lane.overtakers.unanswered.record(ticket.sequence, connection);
         }
     }
@@ -187,7 +179,7 @@ impl Lanes {
     #[inline]
     pub(super) fn record_answered(&mut self, group: GroupId, ticket: Ticket, effect: Effect, connection: Connection) {
         let expects_passing = self.expects_passing;
-        if let Some(lane) = self.lane_of(group, ticket).filter(|lane| lane.is_draining || effect == Effect::Write) {
+        if let Some(lane) = self.lanes.get_mut(group).filter(|lane| lane.is_draining || effect == Effect::Write) {
             let is_by_connection = lane.is_draining || (expects_passing && lane.may_have_passed(ticket));
             lane.overtakers.answered.record(ticket.sequence, connection.filter(|_| is_by_connection));
             if expects_passing && !is_by_connection {
@@ -215,61 +207,40 @@ impl Lanes {
 
     /// Records that a request was answered or given up.
     pub(super) fn record_ended(&mut self, group: GroupId, ticket: Ticket) {
-        let Some(lane) = self.lane_of(group, ticket) else { return };
+        let Some(lane) = self.lanes.get_mut(group) else { return };
         lane.executed = lane.executed.max(ticket.sequence);
-        let was_awaited = lane.release(ticket);
-        self.in_flight -= usize::from(was_awaited);
+        lane.release(ticket);
+        self.in_flight -= usize::from(ticket.is_awaited);
     }
 
     /// Records that a request was refused by a node that does not lead the group.
     pub(super) fn record_refused(&mut self, group: GroupId, ticket: Ticket, retry_at: Instant) {
-        let Some(lane) = self.lane_of(group, ticket) else { return };
-        if lane.awaits(ticket) {
+        let Some(lane) = self.lanes.get_mut(group) else { return };
+        if ticket.is_awaited {
             (lane.is_draining, lane.retry_at) = (true, Some(retry_at));
         }
-        let was_awaited = lane.release(ticket);
-        self.in_flight -= usize::from(was_awaited);
-    }
-
-    /// Stops waiting for a leader that has failed.
-    pub(super) fn abandon(&mut self, group: GroupId) {
-        let lane = self.lane(group);
-        let abandoned = lane.in_flight;
-        if abandoned > 0 {
-            *lane = Lane { last: lane.last, abandoned: lane.last, executed: lane.last, ..Lane::default() };
-            self.in_flight -= abandoned;
-        }
+        lane.release(ticket);
+        self.in_flight -= usize::from(ticket.is_awaited);
     }
 
     fn lane(&mut self, group: GroupId) -> &mut Lane {
         self.lanes.entry(group)
     }
-
-    /// An abandoned request can outlive the lane of a retired group.
-    fn lane_of(&mut self, group: GroupId, ticket: Ticket) -> Option<&mut Lane> {
-        self.lanes.get_mut(group).filter(|lane| ticket.sequence <= lane.last)
-    }
 }
 
 impl Lane {
-    fn awaits(&self, ticket: Ticket) -> bool {
-        ticket.is_awaited && ticket.sequence > self.abandoned
-    }
-
     /// Whether an earlier request may still be in flight.
     fn may_have_passed(&self, ticket: Ticket) -> bool {
         let unanswered = (self.in_flight + self.blocking.len()) as u64;
         self.executed > ticket.sequence || unanswered > self.last - ticket.sequence + 1
     }
 
-    /// Returns whether the request was awaited.
-    fn release(&mut self, ticket: Ticket) -> bool {
+    fn release(&mut self, ticket: Ticket) {
         if !ticket.is_awaited {
             self.blocking.remove(&ticket.sequence);
         }
-        self.in_flight -= usize::from(self.awaits(ticket));
+        self.in_flight -= usize::from(ticket.is_awaited);
         self.is_draining &= self.in_flight > 0;
-        self.awaits(ticket)
     }
 }
 
@@ -286,9 +257,9 @@ mod tests {
         let mut lanes = Lanes::new(4);
         let (plain, blocking) = (lanes.record_sent(G, OLD), lanes.record_blocking_write(G));
         lanes.record_refused(G, plain, Instant(0));
-        assert!(lanes.executed(G) > plain.sequence);
+        assert!(lanes.unawaited(G) > plain.sequence);
         lanes.record_refused(G, blocking, Instant(0));
-        assert!(lanes.executed(G) < plain.sequence);
+        assert!(lanes.unawaited(G) < plain.sequence);
     }
 
     #[test]
@@ -299,8 +270,10 @@ mod tests {
         lanes.record_refused(G, second, Instant(5));
         lanes.record_refused(G, third, Instant(5));
         assert!(!lanes.is_open(G, OLD, Instant(9)) && !lanes.is_open(G, NEW, Instant(9)));
+        lanes.record_answered(G, first, Effect::Write, None);
         lanes.record_ended(G, first);
-        assert!(lanes.is_open(G, NEW, Instant(0)) && lanes.executed(G) < second.sequence);
+        assert!(lanes.is_open(G, NEW, Instant(0)));
+        assert!(lanes.overtakers(G).unwrap().latest(None, false) < second.sequence);
         assert!(!lanes.is_open(G, OLD, Instant(4)) && lanes.is_open(G, OLD, Instant(5)));
     }
 
@@ -324,29 +297,8 @@ mod tests {
         let mut lanes = Lanes::new(4);
         let [first, second] = [(); 2].map(|()| lanes.record_sent(G, OLD));
         lanes.record_refused(G, first, Instant(0));
+        lanes.record_answered(G, second, Effect::Write, None);
         lanes.record_ended(G, second);
-        assert!(lanes.executed(G) > first.sequence);
-    }
-
-    #[test]
-    fn an_abandoned_request_may_end_after_its_group_is_retired() {
-        let mut lanes = Lanes::new(4);
-        let [first, second] = [(); 2].map(|()| lanes.record_sent(G, OLD));
-        lanes.abandon(G);
-        lanes.retire(G);
-        lanes.record_ended(G, first);
-        lanes.record_refused(G, second, Instant(0));
-        assert!(lanes.is_idle(G));
-    }
-
-    #[test]
-    fn a_failed_leader_does_not_hold_up_its_successor() {
-        let mut lanes = Lanes::new(4);
-        let late = lanes.record_sent(G, OLD);
-        lanes.abandon(G);
-        assert!(lanes.is_open(G, NEW, Instant(0)));
-        lanes.record_sent(G, NEW);
-        lanes.record_refused(G, late, Instant(5));
-        assert!(lanes.is_open(G, NEW, Instant(0)) && lanes.executed(G) >= late.sequence);
+        assert!(lanes.overtakers(G).unwrap().latest(None, false) > first.sequence);
     }
 }

@@ -8,8 +8,8 @@ use crate::protocol::serial::{SenderId, Serial};
 
 #[derive(Debug)]
 pub(super) struct Numbers {
-    /// `None` while writes get no serials.
-    sender: Option<SenderId>,
+    /// `None` until the host has told the time.
+    pub(super) sender: Option<SenderId>,
     partition_count: u32,
     /// Two for each partition; the second is for blocking writes.
     windows: Vec<Window>,
@@ -28,20 +28,10 @@ struct Window {
 
 impl Numbers {
     pub(super) fn new(partition_count: u32) -> Self {
-        Self { sender: None, partition_count, windows: Vec::new() }
+        Self { sender: None, partition_count, windows: vec![Window::default(); 2 * partition_count as usize] }
     }
 
-    pub(super) fn enable(&mut self, sender: SenderId) {
-        self.sender = Some(sender);
-        self.windows.resize(2 * self.partition_count as usize, Window::default());
-    }
-
-    #[inline]
-    pub(super) fn is_enabled(&self) -> bool {
-        self.sender.is_some()
-    }
-
-    /// Returns the serial of a write to the leader of `epoch`, if writes get one.
+    /// Returns the serial of a write to the leader of `epoch`.
     #[inline]
     pub(super) fn issue(&mut self, (group, epoch): (GroupId, u32), is_blocking: bool) -> Serial {
         let Some(sender) = self.sender else { return Serial::NONE };
@@ -80,7 +70,7 @@ mod tests {
     #[test]
     fn no_write_in_flight_is_acknowledged_and_all_that_have_ended_are_in_the_end() {
         let (mut numbers, mut rng, mut in_flight) = (Numbers::new(2), fastrand::Rng::with_seed(1), Vec::new());
-        numbers.enable(SenderId(2));
+        numbers.sender = Some(SenderId(2));
         let blocked = numbers.issue((GroupId(1), 0), true);
         for _ in 0..1_000 {
             // A group and its successor.

@@ -174,7 +174,7 @@ impl<O: Copy> Router<O> {
         (self.read_indexes.is_wanted(group) || !self.requests.lanes().is_idle(group)) && self.table.is_member(group)
     }
 
-    /// Queues a read of the request with this sequence number. `may_ask`: every node understands read index queries.
+    /// Queues a read of the request with this sequence number. `is_home`: its group lives on this CPU.
     #[inline]
     pub fn queue_read<Q>(
         &mut self,
@@ -182,7 +182,7 @@ impl<O: Copy> Router<O> {
         queue: &mut ReadQueue<Q>,
         (origin, sequence): (Q, u64),
         (slot, bytes): (Slot, &[u8]),
-        may_ask: bool,
+        is_home: bool,
     ) {
         // A read index vouches only for reads that began before it was given.
         self.begin_reads();
@@ -192,7 +192,7 @@ impl<O: Copy> Router<O> {
         }
         let is_asked = |node: NodeId| node != self.node && self.distances.round_trip(node) <= QUERY_ROUND_TRIP_MAX;
         let follows = self.table.is_member(group) && self.table.leader(group).is_some_and(is_asked);
-        let round = (follows && may_ask).then(|| self.read_indexes.want(group));
+        let round = (follows && is_home).then(|| self.read_indexes.want(group));
         let deadline = now.saturating_add(READ_INDEX_TIMEOUT);
         queue.commands.push(queue.start, bytes);
         queue.requests_len += usize::from(queue.reads.back().is_none_or(|last| last.sequence != sequence));

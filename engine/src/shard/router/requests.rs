@@ -77,7 +77,7 @@ struct Row<O> {
     wait: Wait,
 }
 
-/// What else is known of a request, if writes are resent.
+/// What else is known of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wait {
     Ordinary,
@@ -196,7 +196,7 @@ impl<O: Copy> Requests<O> {
         }
     }
 
-    /// Gives the copy of a write its serial, if it has a copy and writes are resent.
+    /// Gives the copy of a write its serial, if it has a copy.
     #[inline]
     pub(super) fn number(&mut self, token: Token, epoch: u32, is_blocking: bool) -> Serial {
         let row = &mut self.rows[index_of(token)];
@@ -351,11 +351,6 @@ impl<O: Copy> Requests<O> {
     /// See [`Lanes::retire`].
     pub(super) fn retire(&mut self, group: GroupId) {
         self.lanes.retire(group);
-    }
-
-    /// Lets new requests for a group overtake those in flight to its failed leader.
-    pub(super) fn abandon(&mut self, group: GroupId) {
-        self.lanes.abandon(group);
     }
 
     /// Loads the row of a request that is about to be taken.
