@@ -76,8 +76,6 @@ pub use failures::{incarnation_names, is_panic};
 pub use host::{Host, Published, Source};
 pub use levels::{KeyRules, NO_DATABASE, SinkMode};
 pub use ordering::{Arrival, Joined, Order};
-#[cfg(feature = "testing")]
-pub(crate) use relay::relay_version;
 pub use response::{Code, Failed, Position, Response};
 pub use tracking::{Invalidation, OwnWrite, Tracker};
 pub use unwritable::Unwritable;
@@ -121,6 +119,7 @@ impl<O: Copy> Shard<O> {
     /// Creates a shard around a new engine.
     #[must_use]
     pub fn new(mut engine: Engine, versions: Versions, slots: SlotMap, rules: KeyRules) -> Self {
+        engine.enable_message_relay();
         if rules.has_sink() {
             engine.follow(true);
             engine.defer_handovers();
@@ -160,9 +159,7 @@ impl<O: Copy> Shard<O> {
             // At once, or the writer's next plain `PUBLISH` could overtake them.
             self.following.messages.send(host, &mut self.engine);
         }
-        if let Input::PeerConnected(peer) = input {
-            self.following.messages.on_connected(&self.engine, peer.node);
-        } else if let Input::PeerLost(peer) = input {
+        if let Input::PeerLost(peer) = input {
             self.following.forget(peer.node);
             let failed = self.pending.router.handle_lost(host.now(), peer.node);
             self.pending.fail_all(host, failed);

@@ -1,4 +1,4 @@
-//! A read of the feed in the native protocol. Needs feature version 3.
+//! A read of the feed in the native protocol.
 
 use core::time::Duration;
 

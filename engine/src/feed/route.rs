@@ -15,7 +15,6 @@
 
 use core::time::Duration;
 
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::time::Instant;
 use crate::engine::Engine;
@@ -110,13 +109,9 @@ impl Contacts {
 
 impl Route<'_> {
     /// Decides who answers. `read` reads the local replica, and is told whether that is current.
-    pub fn resolve(&self, read: impl FnOnce(bool) -> Finding) -> Hop {
-        self.resolve_with_relays(&|_| false, read)
-    }
-
-    /// As [`Route::resolve`], for a host that can ask the nodes of `is_relayed` through another. That counts only on the way round the
-    /// members: it does not make a replica current.
-    #[doc(hidden)]
+    ///
+    /// The host can ask the nodes of `is_relayed` through another. That counts only on the way round the members: it does not make a
+    /// replica current.
     pub fn resolve_with_relays(&self, is_relayed: &dyn Fn(NodeId) -> bool, read: impl FnOnce(bool) -> Finding) -> Hop {
         if let Some(hop) = self.instead_of_reading() {
             return hop;
@@ -176,8 +171,7 @@ impl Route<'_> {
             let reached = config.members.iter().filter(|member| member.node == own || is_reached(member.node));
             reached.count() >= config.write_quorum
         };
-        // Below version 3 a follower cannot ask the leader, so a connection must do.
-        let hears = |node| if self.can_ask() { self.contacts.hears(node, self.now) } else { (self.is_linked)(node) };
+        let hears = |node| self.contacts.hears(node, self.now);
         if self.engine.leads(group) && self.prefers_leader {
             self.engine.serves(group).is_some() && self.engine.hears(group)
         } else if self.engine.leads(group) {
@@ -216,7 +210,7 @@ impl Route<'_> {
 
     /// Returns the other members that can be sent queries, in the order of a ring that begins after this node.
     fn other_members(&self) -> Vec<NodeId> {
-        let (config, own) = (self.table.active(self.live_group()).filter(|_| self.can_ask()), self.own());
+        let (config, own) = (self.table.active(self.live_group()), self.own());
         let members = config.into_iter().flat_map(|config| &config.members);
         let mut nodes: Vec<NodeId> = members.map(|member| member.node).filter(|node| *node != own).collect();
         nodes.sort_by_key(|node| (*node < own, *node));
@@ -224,7 +218,7 @@ impl Route<'_> {
     }
 
     fn usable_leader(&self) -> Option<NodeId> {
-        self.table.leader(self.group).filter(|leader| self.can_ask() && self.is_usable(*leader))
+        self.table.leader(self.group).filter(|leader| self.is_usable(*leader))
     }
 
     fn usable_member(&self) -> Option<NodeId> {
@@ -249,10 +243,6 @@ impl Route<'_> {
     /// The log of a former member has stopped growing.
     fn has_log(&self) -> bool {
         self.table.is_member(self.group) || self.table.is_retired(self.group)
-    }
-
-    fn can_ask(&self) -> bool {
-        self.engine.feature_version() >= FeatureVersion::V3
     }
 
     fn own(&self) -> NodeId {

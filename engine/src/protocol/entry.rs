@@ -9,7 +9,7 @@
 //!       crc32c   body_len   epoch   index   time   kind   flags  slot   reserved   body ... zeros
 //! ```
 //!
-//! From feature version 4, the highest bit of `flags` says that the last 16 bytes of the body are a serial, and no part of the command.
+//! The highest bit of `flags` says that the last 16 bytes of the body are a serial, and no part of the command.
 //!
 //! Bytes are hostile until [`Entry::parse`] and [`Entry::verify`] have accepted them. Parsing checks what is needed to
 //! read without going astray (bounds, kind, fields that must be zero); the checksum is a separate step, because an
@@ -19,7 +19,7 @@
 //! E1. Two different entries have different bytes and one entry has one encoding: other flags, reserved field and
 //! padding are zero.
 //! # Bounds
-//! A body has at most 64 MiB, and below feature version 5 at most [`BODY_BYTES_MAX`] bytes.
+//! A body has at most 64 MiB.
 
 use thiserror::Error;
 
@@ -33,11 +33,11 @@ pub const HEADER_BYTES: usize = 40;
 /// Entries start at multiples of this many bytes.
 pub const ENTRY_ALIGN: usize = 16;
 
-/// Largest body below feature version 5, in bytes: the greatest configurable value with its key and room to spare, and small enough that a
+/// Largest body of a regular entry, in bytes: the greatest configurable value with its key and room to spare, and small enough that a
 /// whole entry stays within 16 MiB.
 pub const BODY_BYTES_MAX: usize = 16 * 1024 * 1024 - 64;
 
-/// Largest body from feature version 5, in bytes: a sorted set of a million members of 50 bytes fits.
+/// Largest body of a large entry, in bytes: a sorted set of a million members of 50 bytes fits.
 pub(crate) const LARGE_BODY_BYTES_MAX: usize = 64 << 20;
 /// While it runs, a large write takes about this many times its size in memory.
 pub(crate) const LARGE_COPIES: usize = 6;
@@ -62,7 +62,7 @@ pub const fn padded_len(body_len: usize) -> usize {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum EntryKind {
-    /// The first entry of an epoch; commits what came before it. From feature version 3 its body may advance the clock of keys.
+    /// The first entry of an epoch; commits what came before it. Its body may advance the clock of keys.
     View = 1,
     /// A command for the state machine.
     Command = 2,

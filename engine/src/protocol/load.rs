@@ -20,7 +20,7 @@ pub struct CpuLoad {
     /// The bytes of each group that it leads.
     pub sizes: Vec<(GroupId, u64)>,
     /// For each group that this node's clients use: their requests, and how many of those are from clients that do not follow
-    /// its leader. Empty below feature version 4.
+    /// its leader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ingress: Vec<(GroupId, u32, u32)>,
     /// Its groups, led or not, with so many keys that a split or merge would stall the CPU.

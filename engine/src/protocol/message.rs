@@ -61,7 +61,7 @@ pub enum Message<'a> {
     },
     /// Replica to leader: requests a reader lease.
     WantsLease {
-        /// The replica's clock when it asked. From feature version 4, 0 requests no lease, but every append at once.
+        /// The replica's clock when it asked. A time of 0 requests no lease, but every append at once.
         asked: Instant,
     },
     /// Leader to replica or cache: the coherent index, and possibly a reader lease.

@@ -8,7 +8,7 @@
 //! Both words are below 2^62, so they fit the fields of a request that only reads use. The *window* is the distance to the number
 //! through which the sender needs no receipt any more; 0 says nothing. In an inquiry, a window of 1 asks the leader to wait.
 //!
-//! From feature version 5 on, a forwarded write may name its client's connection. It then travels with kind 0, and with a *tag* in
+//! A forwarded write may name its client's connection. It then travels with kind 0, and with a *tag* in
 //! the high 12 bits of its number, if those are free. The tag is not logged.
 //!
 //! # Source

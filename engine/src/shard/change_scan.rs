@@ -4,7 +4,6 @@ use core::ops::ControlFlow;
 use std::borrow::Cow;
 
 use super::router::RoutingTable;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex};
 use crate::base::slots::SlotRange;
 use crate::engine::Engine;
@@ -181,12 +180,7 @@ pub(super) fn read(
                     Change::Slot => (slot, None),
                     Change::Group => (table.slots_around(group), None),
                 };
-                report(&Changed {
-                    slots,
-                    key,
-                    at: (group, entry.id()),
-                    event: &joined(events, engine.feature_version()),
-                });
+                report(&Changed { slots, key, at: (group, entry.id()), event: &joined(events) });
             });
             engine.visit_writes(group, entry, |write| events.add(write, event_of(write)));
             events.finish();
@@ -219,9 +213,8 @@ pub(super) fn read(
     commit.ok().map(|commit| (last.min(commit).max(after), commit))
 }
 
-/// An older node would publish two relayed events as one.
-fn joined(events @ [first, second]: Events, version: FeatureVersion) -> Cow<'static, str> {
-    if second.is_empty() || version < FeatureVersion::V4 { first.into() } else { events.join(" ").into() }
+fn joined(events @ [first, second]: Events) -> Cow<'static, str> {
+    if second.is_empty() { first.into() } else { events.join(" ").into() }
 }
 
 #[cfg(all(test, feature = "testing"))]

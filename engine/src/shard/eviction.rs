@@ -1,4 +1,4 @@
-//! Makes room by evicting the least used of the keys that are configured as a cache. Needs feature version 4.
+//! Makes room by evicting the least used of the keys that are configured as a cache.
 //!
 //! ```text
 //!  client ──▶ any node ── digests of used keys ──▶ the other nodes that hold the group
@@ -26,7 +26,6 @@ use serde::{Deserialize, Serialize};
 use super::router::RoutingTable;
 use super::sink::Wanted;
 use super::{Code, Failed, Host, Shard};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::planted;
 use crate::base::scheduler::{Backlog, Job};
@@ -121,11 +120,10 @@ impl<O: Copy> Shard<O> {
             Ok(Message::Used(digests)) => {
                 digests.into_iter().take(HINTS_MAX).for_each(|digest| _ = eviction.increment(digest));
             }
-            // The sender may know of the new feature version before this node does.
-            Ok(Message::Evict(group, victims)) if self.engine.feature_version() >= FeatureVersion::V4 => {
+            Ok(Message::Evict(group, victims)) => {
                 eviction.keys.evict(&mut self.engine, now, group, &victims);
             }
-            Ok(Message::Evict(..)) | Err(_) => {}
+            Err(_) => {}
         }
         true
     }
@@ -168,10 +166,7 @@ impl Eviction {
     pub(super) fn advance<O>(&mut self, host: &mut impl Host<O>, engine: &mut Engine, table: &RoutingTable) {
         let now = host.now();
         engine.drain_uses(|key| self.record_key(now, table.group_of(slot_of(key)), key));
-        if engine.feature_version() < FeatureVersion::V4 {
-            self.hints_due_at = None;
-            return self.hints.clear();
-        } else if !core::mem::replace(&mut self.has_begun, true) {
+        if !core::mem::replace(&mut self.has_begun, true) {
             engine.review_held_writes(true);
         }
         if self.hints.len() >= HINTS_PER_BATCH || self.hints_due_at.is_some_and(|at| at <= now) {

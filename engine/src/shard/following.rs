@@ -5,7 +5,6 @@ use super::pending::Requester;
 use super::relay::{Changes, Message, MessageRelay, Watchers, Watches};
 use super::router::Task;
 use super::{Host, Shard};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::scheduler::{Backlog, Budget, Job};
 use crate::base::time::{Instant, earlier};
@@ -17,8 +16,7 @@ use crate::machine::extension::routing::Kind;
 pub(super) struct Following {
     /// `None` while no client of the node follows changes.
     scan: Option<ChangeScan>,
-    /// `None` unless the host carries relay messages.
-    watches: Option<Watches>,
+    watches: Watches,
     watchers: Watchers,
     pub(super) messages: MessageRelay,
 }
@@ -27,12 +25,12 @@ impl Following {
     pub(super) fn forget(&mut self, node: NodeId) {
         self.watchers.forget(node);
         self.messages.forget(node);
-        self.watches.iter_mut().for_each(|watches| watches.forget(node));
+        self.watches.forget(node);
     }
 
     #[inline]
     pub(super) fn wake_at(&self) -> Option<Instant> {
-        let of_changes = earlier(self.watchers.wake_at(), self.watches.as_ref().and_then(Watches::wake_at));
+        let of_changes = earlier(self.watchers.wake_at(), self.watches.wake_at());
         earlier(of_changes, self.messages.wake_at())
     }
 
@@ -43,37 +41,30 @@ impl Following {
 }
 
 impl<O: Copy> Shard<O> {
-    /// Has the shard get the changes of groups that its node does not hold from their leaders. The host must pass what other
-    /// nodes send to [`Shard::receive_relayed`].
-    pub fn relay_changes(&mut self) {
-        self.following.watches = Some(Watches::default());
-    }
+    /// Does nothing: a shard always relays changes.
+    pub fn relay_changes(&mut self) {}
 
-    /// From feature version 5, has the messages of committed entries go to [`Host::deliver_message`] at the nodes that
-    /// [follow them](Shard::follow_messages), instead of becoming outputs of the leader. All nodes must do so, and pass what
-    /// others send to [`Shard::receive_relayed`].
-    pub fn relay_messages(&mut self) {
-        self.engine.enable_message_relay();
-    }
+    /// Does nothing: a shard always relays messages.
+    pub fn relay_messages(&mut self) {}
 
     /// Starts or stops delivering the messages of this shard's groups.
     #[inline]
     pub fn follow_messages(&mut self, now: Instant, is_wanted: bool) {
         if is_wanted != self.following.messages.is_subscribed() {
-            self.following.messages.set_subscribed(now, &self.engine, is_wanted);
+            self.following.messages.set_subscribed(now, is_wanted);
         }
     }
 
     /// Whether a first subscriber can be confirmed. Until then, [`Host::miss_messages`] may stand for messages before its time.
     #[must_use]
     pub fn has_begun_messages(&self, now: Instant) -> bool {
-        self.following.messages.has_begun(now, &self.engine, self.table())
+        self.following.messages.has_begun(now)
     }
 
     /// Starts or stops reporting changes to [`Host::changed`].
     pub fn follow_changes(&mut self, is_wanted: bool) {
         self.following.scan = is_wanted.then(|| ChangeScan::new(&self.engine, self.table()));
-        self.following.watches.iter_mut().for_each(Watches::clear);
+        self.following.watches.clear();
         self.engine.set_subscribed(is_wanted);
         self.review_following();
     }
@@ -87,19 +78,19 @@ impl<O: Copy> Shard<O> {
     /// Whether some changes come from other nodes now.
     #[must_use]
     pub fn is_relaying(&self) -> bool {
-        self.following.watches.as_ref().is_some_and(|watches| watches.wake_at().is_some())
+        self.following.watches.wake_at().is_some()
     }
 
     /// Whether some changes would come from other nodes, so that following them takes a round trip to begin.
     #[must_use]
     pub fn needs_relay(&self) -> bool {
-        self.can_relay() && self.table().groups().any(|group| !self.table().is_member(group))
+        self.table().groups().any(|group| !self.table().is_member(group))
     }
 
     /// Whether every change from now on is reported, or else a reset of its group.
     #[must_use]
     pub fn has_begun_following(&self, now: Instant) -> bool {
-        self.following.watches.as_ref().is_none_or(|watches| !self.can_relay() || watches.have_begun(now))
+        self.following.watches.have_begun(now)
     }
 
     /// Whether this shard receives all changes of one of its groups. It must reach a write quorum as well as the leader, since a
@@ -109,37 +100,34 @@ impl<O: Copy> Shard<O> {
         let Some(config) = self.table().active(group) else { return false };
         let is_reached = |node| node == self.pending.node() || host.link_to(node, group).is_some();
         let reached = || config.members.iter().filter(|member| is_reached(member.node)).count();
-        let has_source = match self.following.watches.as_ref().filter(|watches| watches.contains(group)) {
+        let has_source = if self.following.watches.contains(group) {
             // A cache answers from copies, which a change may not have reached yet.
-            Some(watches) => watches.is_continuous(group) && !self.rules.is_cache(),
-            None => self.holds(group) && self.engine.hears(group),
+            self.following.watches.is_continuous(group) && !self.rules.is_cache()
+        } else {
+            self.holds(group) && self.engine.hears(group)
         };
         has_source && is_reached(config.leader) && reached() >= config.write_quorum
     }
 
     /// Handles a command from another node if it is a relay or eviction message. Returns whether it is.
     pub fn receive_relayed(&mut self, host: &mut impl Host<O>, from: NodeId, command: &Command<'_>) -> bool {
-        match (Message::decode(command), &mut self.following.watches) {
-            (None, _) => return self.receive_eviction(host.now(), command),
-            (Some(Message::Watch(requests)), _) => {
-                self.following.watchers.handle(host.now(), &self.engine, from, requests)
+        match Message::decode(command) {
+            None => return self.receive_eviction(host.now(), command),
+            Some(Message::Watch(requests)) => self.following.watchers.handle(host.now(), &self.engine, from, requests),
+            Some(Message::Changes(batches)) => {
+                self.following.watches.handle(host, self.pending.router.table(), batches)
             }
-            (Some(Message::Changes(batches)), Some(watches)) => {
-                watches.handle(host, self.pending.router.table(), batches)
-            }
-            (Some(Message::Changes(_)), None) => {}
-            (Some(Message::WatchMessages(requests)), _) => {
+            Some(Message::WatchMessages(requests)) => {
                 self.following.messages.handle_watch(host.now(), &self.engine, from, requests)
             }
-            (Some(Message::Publications(batches)), _) => self.following.messages.handle_batches(host, batches),
-            (Some(Message::Detour(detour)), _) => self.following.messages.handle_detour(host, &self.engine, detour),
+            Some(Message::Publications(batches)) => self.following.messages.handle_batches(host, batches),
+            Some(Message::Detour(detour)) => self.following.messages.handle_detour(host, &self.engine, detour),
         }
         self.review_following();
         true
     }
 
     /// Sends a query of the host to the CPU of `node` that owns `group`, once. That host finds it with [`Shard::query_in`].
-    /// Needs feature version 3.
     pub fn ask_node(
         &mut self,
         host: &mut impl Host<O>,
@@ -172,11 +160,11 @@ impl<O: Copy> Shard<O> {
     /// Reports and relays what was committed in this turn.
     #[inline(never)]
     pub(super) fn report_changes(&mut self, host: &mut impl Host<O>, replaced: &[GroupId]) {
-        let (can_relay, Following { scan, watches, watchers, .. }) = (self.can_relay(), &mut self.following);
+        let Following { scan, watches, watchers, .. } = &mut self.following;
         let (engine, table) = (&self.engine, self.pending.router.table());
         if let Some(scan) = scan {
-            watches.iter_mut().filter(|_| can_relay).for_each(|watches| watches.review(host, (engine, table), scan));
-            let is_local = |group: &&GroupId| watches.as_ref().is_none_or(|watches| !watches.contains(**group));
+            watches.review(host, (engine, table), scan);
+            let is_local = |group: &&GroupId| !watches.contains(**group);
             for group in replaced.iter().filter(is_local) {
                 scan.restart(engine, table, *group, &mut |changed| host.changed(changed));
             }
@@ -206,15 +194,15 @@ impl<O: Copy> Shard<O> {
         }
     }
 
-    /// Whether all nodes understand relay messages and each other's queries.
+    /// Returns `true`: all nodes understand relay messages.
     #[must_use]
     pub fn can_relay(&self) -> bool {
-        self.following.watches.is_some() && self.engine.feature_version() >= FeatureVersion::V3
+        true
     }
 
     #[cfg(feature = "testing")]
     pub(crate) fn is_relayed(&self, group: GroupId) -> bool {
-        self.following.watches.as_ref().is_some_and(|watches| watches.contains(group))
+        self.following.watches.contains(group)
     }
 
     fn review_following(&mut self) {

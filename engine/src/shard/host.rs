@@ -116,7 +116,7 @@ pub trait Host<O> {
     /// Reports that the instance under `key` has been replaced here by that of its leader.
     fn report_repair(&mut self, _key: &[u8]) {}
 
-    /// Returns the version that every other node understands.
+    /// Returns the version that every other node understands. The shard asks its engine instead.
     fn feature_version(&self) -> FeatureVersion {
         FeatureVersion::LATEST
     }

@@ -1,4 +1,4 @@
-//! Brings the changes of groups that a node does not hold to its subscribers. Needs feature version 3.
+//! Brings the changes of groups that a node does not hold to its subscribers.
 //!
 //! ```text
 //!  subscriber's shard                          leader's shard
@@ -50,7 +50,6 @@ const RETRY_EVERY: Duration = Duration::from_millis(50);
 pub(super) enum Message {
     Watch(Vec<Request>),
     Changes(Vec<Batch<Item>>),
-    /// Needs feature version 5.
     WatchMessages(Vec<Request>),
     Publications(Vec<Batch<Publication>>),
     /// Carries one of the last two around a cut link.
@@ -73,7 +72,7 @@ pub(super) enum Start {
     /// With the first entry of a successor.
     Beginning,
     After(LogIndex),
-    /// After the last message that the leader has broadcast, or else as `Now`. Needs feature version 5.
+    /// The same as `Now`. A node of feature version 6 sends it for a subscription that began while it was starting.
     Upgrade,
 }
 
@@ -117,16 +116,6 @@ impl Message {
         push_item(&mut value, &self.encode());
         host.send_query(link, &Kind::Relay.command(0, &value));
     }
-}
-
-/// Returns the oldest feature version that has a relay message; `None` for any other command.
-#[cfg(feature = "testing")]
-pub(crate) fn relay_version(command: &Command<'_>) -> Option<crate::base::feature::FeatureVersion> {
-    use crate::base::feature::FeatureVersion;
-    Message::decode(command).map(|message| match message {
-        Message::Watch(_) | Message::Changes(_) => FeatureVersion::V3,
-        Message::WatchMessages(_) | Message::Publications(_) | Message::Detour(_) => FeatureVersion::V5,
-    })
 }
 
 /// The items for each connection.

@@ -14,7 +14,7 @@
 //! | [`Versions::end_turn`] | After each [`Engine::end_turn`], and at [`Versions::wake_at`] |
 //! | [`Versions::next_output`] | After each of these, until it returns `None` |
 //!
-//! Nothing is sent or logged until a client writes, so a host only has to refuse requests below feature version 2.
+//! Nothing is sent or logged until a client writes.
 //!
 //! # Bounds
 //! Pending writes take at most a quarter of the memory limit, plus one write per group led here. Each turn sends and appends a bounded amount.

@@ -102,7 +102,7 @@ impl Archiver {
                 } else if last.is_none() && first > 0 {
                     return Err(ArchiveError::Missing(first - 1));
                 }
-                Writer::open(disk, end)
+                Writer::open_before(disk, end, Tail::Torn)
             }
         };
         let (writer, durable) = (writer.map_err(ArchiveError::Write)?, last.map(|(id, _)| id));

@@ -124,8 +124,6 @@ use workloads::versions;
 pub use workloads::wal::WAL_SEEDS;
 pub use workloads::workers::COLLECTION_SEEDS;
 use workloads::workers::Workers;
-#[expect(deprecated, reason = "they are released")]
-pub use {coverage::sometimes_in_later_swarm, swarm::LATER_SWARM_SEEDS};
 
 /// The seeds whose clients also run transactions and let many keys expire together.
 pub const TRANSACTION_SEEDS: core::ops::Range<u64> = 2_000_000..3_000_000;

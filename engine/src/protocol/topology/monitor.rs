@@ -65,7 +65,7 @@ pub struct Beacon {
     /// Of a sender with a limit on its resident memory. The host sets and reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<Pressure>,
-    /// The sender's wall clock. The host sets and reads it. Needs feature version 6.
+    /// The sender's wall clock. The host sets and reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<ClockReport>,
 }
@@ -182,7 +182,7 @@ impl Monitor {
         }
     }
 
-    /// Records that a data connection or a dial to a node was given up because its packets were dropped. Needs feature version 5.
+    /// Records that a data connection or a dial to a node was given up because its packets were dropped.
     #[doc(hidden)]
     pub fn record_drop(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
@@ -251,7 +251,7 @@ impl Monitor {
         Beacon { echo_ns: echo_ns.or(beacon.echo_ns), ..beacon }
     }
 
-    /// Ends an interval below feature version 4, where a link is up while it has a connection.
+    /// Ends an interval in which no beacons may be sent. A link is then up while it has a connection.
     pub fn end_interval_without_beacons(&mut self, now: Instant, is_connected: impl Fn(NodeId) -> bool) {
         for (node, peer) in &mut self.peers {
             peer.is_up = if is_connected(*node) { Some(true) } else { peer.is_up.and(Some(false)) };

@@ -1,7 +1,7 @@
 //! Chooses the node that carries messages and log queries around a cut link.
 //!
 //! The sender alone chooses the path, and a relay sends only over its own link, so nothing is doubled or loops. A relay is known by its
-//! report, which it sends only from feature version 4.
+//! report.
 //!
 //! # Bounds
 //! A choice looks at each node once, and only if the direct link is cut or missing.

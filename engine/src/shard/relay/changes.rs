@@ -2,7 +2,7 @@
 
 use super::watchers::{BATCH_ENTRIES, ITEM_BYTES, Read, Topic};
 use super::{Batch, Item, Message, Start};
-use crate::base::ids::{GroupId, NodeId};
+use crate::base::ids::GroupId;
 use crate::engine::Engine;
 use crate::shard::change_scan::{self, Coverage};
 use crate::shard::router::RoutingTable;
@@ -21,7 +21,7 @@ impl Topic for Changes<'_> {
 
     const REPEATS: bool = true;
 
-    fn read(&self, group: GroupId, _: NodeId, start: Start) -> Option<Read<Item>> {
+    fn read(&self, group: GroupId, start: Start) -> Option<Read<Item>> {
         let Self { engine, table } = *self;
         let is_retired = engine.successors_of(group).is_some();
         if !is_retired && table.holders(group).all(|node| node != engine.replica_id().node) {

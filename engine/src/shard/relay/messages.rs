@@ -1,4 +1,4 @@
-//! Relays the pub/sub messages of committed entries to the nodes that have subscribers. Needs feature version 5.
+//! Relays the pub/sub messages of committed entries to the nodes that have subscribers.
 //!
 //! Unlike changes, messages always come from the leader, also to a node with a replica. They so arrive one hop after the commit,
 //! while followers stay lazy and an entry without messages costs nothing. A leader's own node watches it without a connection.
@@ -19,7 +19,6 @@ use crate::protocol::entry::BODY_BYTES_MAX;
 use crate::protocol::topology::{Relays, Topology};
 use crate::shard::Host;
 use crate::shard::router::RoutingTable;
-use crate::util::flat::FlatSet;
 
 /// Only a batch of one entry is larger.
 const BATCH_BYTES: usize = 1 << 20;
@@ -30,17 +29,11 @@ pub(in crate::shard) struct MessageRelay {
     subscription: Subscription,
     watchers: Watchers,
     relays: Relays,
-    /// The nodes that have connected since this one stopped broadcasting.
-    newcomers: FlatSet<NodeId>,
 }
 
 impl MessageRelay {
-    pub(in crate::shard) fn set_subscribed(&mut self, now: Instant, engine: &Engine, is_wanted: bool) {
-        if is_wanted { self.subscription.begin(now, engine) } else { self.subscription.end() }
-    }
-
-    pub(in crate::shard) fn on_connected(&mut self, engine: &Engine, node: NodeId) {
-        self.newcomers.extend(engine.relays_messages().then_some(node));
+    pub(in crate::shard) fn set_subscribed(&mut self, now: Instant, is_wanted: bool) {
+        if is_wanted { self.subscription.begin(now) } else { self.subscription.end() }
     }
 
     pub(in crate::shard) fn set_topology(&mut self, own: NodeId, topology: &Topology) {
@@ -65,9 +58,7 @@ impl MessageRelay {
         node: NodeId,
         requests: Vec<Request>,
     ) {
-        if engine.relays_messages() {
-            self.watchers.handle(now, engine, node, requests);
-        }
+        self.watchers.handle(now, engine, node, requests);
     }
 
     pub(in crate::shard) fn handle_batches<O>(&mut self, host: &mut impl Host<O>, batches: Vec<Batch<Publication>>) {
@@ -80,11 +71,7 @@ impl MessageRelay {
             return detour.forward(host);
         }
         match detour.decode() {
-            Some(Message::WatchMessages(requests)) => {
-                // It may have restarted unnoticed.
-                self.on_connected(engine, from);
-                self.handle_watch(host.now(), engine, from, requests);
-            }
+            Some(Message::WatchMessages(requests)) => self.handle_watch(host.now(), engine, from, requests),
             Some(Message::Publications(batches)) => self.handle_batches(host, batches),
             Some(Message::Watch(_) | Message::Changes(_) | Message::Detour(_)) | None => {}
         }
@@ -93,7 +80,7 @@ impl MessageRelay {
     /// Sends the requests and batches that are due.
     #[inline]
     pub(in crate::shard) fn end_turn<O>(&mut self, host: &mut impl Host<O>, engine: &mut Engine, table: &RoutingTable) {
-        if self.is_subscribed() && engine.relays_messages() && self.subscription.is_due(host.now(), table) {
+        if self.is_subscribed() && self.subscription.is_due(host.now(), table) {
             let own = engine.replica_id().node;
             let requests = self.subscription.review(host, own, table, &self.relays);
             self.handle_watch(host.now(), engine, own, requests);
@@ -107,7 +94,7 @@ impl MessageRelay {
     #[inline(never)]
     pub(in crate::shard) fn send<O>(&mut self, host: &mut impl Host<O>, engine: &mut Engine) {
         let changed = engine.outboxes_mut().take_changed();
-        let topic = Messages { engine, relays: &self.relays, newcomers: &self.newcomers };
+        let topic = Messages { engine, relays: &self.relays };
         // A message that waited for a later turn could be overtaken by its writer's next `PUBLISH`.
         let budget = &mut { Budget::UNLIMITED };
         let own = self.watchers.end_turn(host, &topic, engine.replica_id().node, &changed, budget);
@@ -119,8 +106,8 @@ impl MessageRelay {
         self.subscription.is_active()
     }
 
-    pub(in crate::shard) fn has_begun(&self, now: Instant, engine: &Engine, table: &RoutingTable) -> bool {
-        self.subscription.has_begun(now, engine, table)
+    pub(in crate::shard) fn has_begun(&self, now: Instant) -> bool {
+        self.subscription.has_begun(now)
     }
 
     pub(in crate::shard) fn wake_at(&self) -> Option<Instant> {
@@ -131,7 +118,6 @@ impl MessageRelay {
 struct Messages<'a> {
     engine: &'a Engine,
     relays: &'a Relays,
-    newcomers: &'a FlatSet<NodeId>,
 }
 
 impl Topic for Messages<'_> {
@@ -140,15 +126,14 @@ impl Topic for Messages<'_> {
     // No budget would end the rounds.
     const REPEATS: bool = false;
 
-    fn read(&self, group: GroupId, node: NodeId, start: Start) -> Option<Read<Publication>> {
+    fn read(&self, group: GroupId, start: Start) -> Option<Read<Publication>> {
         let retained = self.engine.retained(group)?;
         let is_retired = self.engine.successors_of(group).is_some();
         let gap = Read { items: None, bytes: 0, last: retained.applied, has_more: false, is_final: is_retired };
-        let after = match (start, retained.broadcast_through) {
-            (Start::After(index), _) => index,
-            (Start::Beginning, _) => retained.seeded_at.unwrap_or_default(),
-            (Start::Upgrade, Some(index)) if !self.newcomers.contains(&node) => index,
-            (Start::Now | Start::Upgrade, _) => {
+        let after = match start {
+            Start::After(index) => index,
+            Start::Beginning => retained.seeded_at.unwrap_or_default(),
+            Start::Now | Start::Upgrade => {
                 // Any other replica may be far behind, and would go on to send old messages.
                 self.engine.serves(group)?;
                 if retained.outbox.last().is_some() {

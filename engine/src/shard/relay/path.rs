@@ -22,7 +22,7 @@ impl<L: Copy> Path<L> {
         host.link_to(address.to, address.group).map(|link| Self { link, detour: None })
     }
 
-    /// Goes around a link that is cut or missing. Needs feature version 5.
+    /// Goes around a link that is cut or missing.
     pub(super) fn choose<O>(host: &impl Host<O, Link = L>, relays: &Relays, address: Address) -> Option<Self> {
         let link_to = |node| host.link_to(node, address.group);
         match relays.choose(address.to, |node| link_to(node).is_some()).and_then(link_to) {

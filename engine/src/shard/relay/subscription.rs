@@ -13,7 +13,6 @@ use super::{BEGIN_WITHIN, Batch, END_WITHIN, Message, Outgoing, RENEW_EVERY, RET
 use crate::base::ids::{GroupId, NodeId, Slot};
 use crate::base::planted;
 use crate::base::time::Instant;
-use crate::engine::Engine;
 use crate::machine::publication::Publication;
 use crate::protocol::topology::Relays;
 use crate::shard::router::RoutingTable;
@@ -24,8 +23,6 @@ use crate::util::flat::FlatMap;
 pub(super) struct Subscription {
     /// `None` while the node has no subscribers.
     began_at: Option<Instant>,
-    /// Whether it began while leaders were still broadcasting.
-    spans_upgrade: bool,
     watches: FlatMap<GroupId, Watch>,
     /// The version of the routing table at the last review.
     version: Option<u64>,
@@ -59,8 +56,8 @@ impl Watch {
 }
 
 impl Subscription {
-    pub(super) fn begin(&mut self, now: Instant, engine: &Engine) {
-        (self.began_at, self.spans_upgrade) = (Some(now), !engine.relays_messages());
+    pub(super) fn begin(&mut self, now: Instant) {
+        self.began_at = Some(now);
     }
 
     /// Ends all watches. Their leaders drop them when they are not renewed.
@@ -157,13 +154,8 @@ impl Subscription {
     }
 
     /// Whether all watches have begun, or have had their time.
-    pub(super) fn has_begun(&self, now: Instant, engine: &Engine, table: &RoutingTable) -> bool {
-        let is_ready = if engine.relays_messages() {
-            self.version.is_some() && self.watches.values().all(Watch::has_begun)
-        } else {
-            // A node that is starting does not know the feature version yet.
-            table.groups().any(|group| table.get(group).is_some())
-        };
+    pub(super) fn has_begun(&self, now: Instant) -> bool {
+        let is_ready = self.version.is_some() && self.watches.values().all(Watch::has_begun);
         self.began_at.is_some_and(|at| is_ready || now.since(at) >= BEGIN_WITHIN)
     }
 
@@ -190,8 +182,6 @@ impl Subscription {
             Start::Now
         } else if origin.is_some() && predecessors.iter().all(continues) {
             Start::Beginning
-        } else if self.spans_upgrade {
-            Start::Upgrade
         } else {
             Start::Now
         };

@@ -147,7 +147,7 @@ impl Watchers {
                 self.served = Some(name);
             }
             let skips = planted::is(planted::WATCH_RESUMES_AT_THE_END) && watcher.awaits_reply;
-            let read = topic.read(group, node, if skips { Start::Now } else { watcher.start });
+            let read = topic.read(group, if skips { Start::Now } else { watcher.start });
             let Some(read) = read.filter(|read| watcher.wants(read)) else {
                 self.due.remove(&name);
                 continue;
@@ -196,7 +196,7 @@ pub(in crate::shard) trait Topic {
     const REPEATS: bool;
 
     /// Reads the next batch for a node, unless the replica here cannot tell now.
-    fn read(&self, group: GroupId, node: NodeId, start: Start) -> Option<Read<Self::Item>>;
+    fn read(&self, group: GroupId, start: Start) -> Option<Read<Self::Item>>;
 
     fn path<O, H: Host<O>>(&self, host: &H, address: Address) -> Option<Path<H::Link>> {
         Path::direct(host, address)
@@ -275,7 +275,7 @@ mod tests {
 
         const REPEATS: bool = true;
 
-        fn read(&self, _: GroupId, _: NodeId, start: Start) -> Option<Read<()>> {
+        fn read(&self, _: GroupId, start: Start) -> Option<Read<()>> {
             let Start::After(after) = start else { return None };
             let last = self.0.min(LogIndex(after.0 + BATCH_ENTRIES));
             Some(Read { items: Some(Vec::new()), bytes: 0, last, has_more: last < self.0, is_final: false })

@@ -5,8 +5,8 @@
 //! no mark, and copies again. A write set lacks the writes from before its pin, so the mark also waits for the keys that have one,
 //! and a refused key loses it.
 //!
-//! Rows, transitions and the replies that wait for them go on meanwhile, because a leader may be unable to pin for a long time:
-//! while it hands over, or before feature version 4.
+//! Rows, transitions and the replies that wait for them go on meanwhile, because a leader may be unable to pin for a long time
+//! while it hands over.
 
 use std::collections::BTreeSet;
 

@@ -19,7 +19,6 @@ use super::{
     Answer, Ask, Batch, Claim, Guard, Kept, LargeValues, Mark, Progress, Question, RETRY, Refused, Right, Settings,
     State,
 };
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex};
 use crate::base::planted;
 use crate::base::slots::{SlotRange, slot_of};
@@ -509,7 +508,7 @@ impl Stream {
         self.rewrites.fill(guard, &batch.rows);
         // No pin would keep a lost write to a read-through key for the next leader.
         let has_lost = guard.rewrites.iter().any(|(key, it)| it.rewrite == Rewrite::All && engine.is_read_through(key));
-        guard.may_set_aside = !has_lost && engine.feature_version() >= FeatureVersion::V5;
+        guard.may_set_aside = !has_lost;
         spared().filter(|key| !engine.is_read_through(key)).for_each(|key| self.rewrites.postpone(key, guard.rewrite));
         let Some(pins) = engine.pins(group).filter(|_| engine.has_read_through()) else { return };
         let rows = batch.rows.iter().filter(|row| engine.is_read_through(&row.key));
@@ -598,7 +597,7 @@ impl Stream {
 
     /// Returns whether the database is known to have the unpinned read-through keys. Begins a repair if it has lost some.
     fn try_accept_mark(&mut self, engine: &Engine, mark: Option<Mark>) -> bool {
-        if !engine.has_read_through() || engine.feature_version() < FeatureVersion::V4 {
+        if !engine.has_read_through() {
             return true;
         }
         let Some(confirmed) = engine.confirmed_mark(self.group) else { return false };

@@ -99,15 +99,14 @@ impl Salvaged {
         replica.apply_through(replica.last().index);
         replica.check_machines().map_err(io::Error::other)?;
         let (mut state, last, time) = replica.into_state();
-        // A collection may not fit one record. Every build that knows collections reads values in steps.
-        let version = if state.keys().has_collections() { FeatureVersion::V3 } else { FeatureVersion::V1 };
         let (slots, at) = (state.slots(), (last.epoch, last.index));
         let beginning = Beginning { slots, base: at, applied: at, time: time.0, commit: at.1, is_continuation: false };
         let (mut writer, mut batch, mut sender) = (Writer::create(disk)?, Batch::default(), SnapshotSender::start());
         batch.push(&Head::Begin(group, beginning), |_| ());
         loop {
             let mut chunk = Vec::new();
-            let is_last = sender.take(&mut state, (CHUNK_BYTES, version), &mut chunk).map(|taken| taken.is_last);
+            let is_last =
+                sender.take(&mut state, (CHUNK_BYTES, FeatureVersion::LATEST), &mut chunk).map(|taken| taken.is_last);
             batch.push(&Head::Chunk { group, at: last.index }, |out| out.extend_from_slice(&chunk));
             if is_last.map_err(|_| io::Error::other("the state is corrupt in memory"))? {
                 break;

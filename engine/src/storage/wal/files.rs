@@ -87,13 +87,7 @@ impl Writer {
     }
 
     /// Continues a log where it was read to. Its last batch is written again, as it may have come from the page cache only.
-    /// Its [`Tail`] is erased.
-    pub fn open(disk: &mut impl Disk, end: End) -> io::Result<Self> {
-        // Any tail but a clean one is searched to its end.
-        Self::open_before(disk, end, Tail::Torn)
-    }
-
-    /// As [`Writer::open`], for a log whose tail is known. A clean one has megabytes of zeros, which are not read again.
+    /// Its `tail` is erased. A clean one has megabytes of zeros, which are not read again; any other is searched to its end.
     pub fn open_before(disk: &mut impl Disk, end: End, tail: Tail) -> io::Result<Self> {
         let End { file, batch: [start, offset] } = end;
         // Even a clean tail may begin with the reference to a file without records.

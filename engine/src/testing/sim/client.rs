@@ -280,7 +280,7 @@ impl Client {
     }
 
     /// Begins the next request of a client that checks its own replies, at true time `now`.
-    pub(super) fn visit(&mut self, now: u64, book: &mut GuestBook) -> Request {
+    pub(super) fn visit(&mut self, now: u64, is_upgrading: bool, book: &mut GuestBook) -> Request {
         assert!(self.in_flight.is_none(), "one operation after another");
         self.operations += 1;
         let token = Token(u64::from(self.number) << 32 | u64::from(self.operations));
@@ -292,7 +292,7 @@ impl Client {
             (None, None) if let Some(cache) = &mut self.cache => cache.begin(),
             (None, None) if let Some(flusher) = &self.flusher => flusher.next(),
             (None, None) if let Some(session) = &mut self.session => session.next(now),
-            (None, None) if let Some(tenant) = &mut self.tenant => tenant.next(),
+            (None, None) if let Some(tenant) = &mut self.tenant => tenant.next(is_upgrading),
             (None, None) => self.guest.as_mut().expect("only guests visit").next(&mut self.rng, self.number, now, book),
         };
         // Recorded as a read, so that it leaves no trace in the key histories.

@@ -21,13 +21,6 @@ pub fn sometimes_in_swarm() -> Vec<&'static str> {
     sometimes(Mode::Core).into_iter().chain(OF_WORKLOADS.concat()).chain(meetings::all_points()).collect()
 }
 
-/// Returns a part of [`sometimes_in_swarm`].
-#[deprecated(note = "`sometimes_in_swarm` includes these")]
-#[must_use]
-pub fn sometimes_in_later_swarm() -> Vec<&'static str> {
-    SINGLE_POINTS.to_vec()
-}
-
 /// The coverage point of a run whose engines had the daemon's default switches and the latest feature version throughout.
 #[doc(hidden)]
 pub const RAN_NODE_DEFAULTS: &str = "the engines ran the daemon's defaults";

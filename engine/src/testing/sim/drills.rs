@@ -105,7 +105,7 @@ fn plan(nodes: u16, layout: Layout) -> Plan {
         scrub_keys: 0,
         ..Config::default()
     };
-    let features = [Feature::Forwarding, Feature::Consensus, Feature::LazyFollowers, Feature::Resending];
+    let features = [Feature::Forwarding, Feature::Consensus, Feature::LazyFollowers];
     Plan {
         clients: count * count,
         config,

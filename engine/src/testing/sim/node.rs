@@ -152,9 +152,8 @@ impl Sim {
         let mut rng = self.rng.fork();
         self.spread_machine_version(id);
         self.announce_long_turns(id);
-        let has_receipts = self.upgrade.first_version() >= FeatureVersion::V4
-            && self.core.as_ref().is_none_or(|core| !core.has_any_loss());
-        let outage_min = self.plan.outage_min().filter(|_| has_receipts);
+        let has_receipts = self.core.as_ref().is_none_or(|core| !core.has_any_loss());
+        let outage_min = has_receipts.then(|| self.plan.outage_min());
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
         if node.turn_at != Some(self.now) {
             return;
@@ -707,7 +706,9 @@ impl Performer<'_> {
                 });
             }
             Output::Ask { group, ask } => self.sent.push(Sent::Ask { from: self.from, group, ask }),
-            Output::Publish { channel, message } => self.connections.subscriber.record_broadcast(channel, message),
+            Output::Publish { channel, .. } => {
+                assert_ne!(channel, b"counted", "only this node has the message of a script");
+            }
             Output::Notify(notice) => self.notices.push(notice),
         }
     }

@@ -82,7 +82,6 @@ impl Sim {
             }
         }
         if self.owed_messages().next().is_some() {
-            self.wake_for_upgrade();
             return false;
         }
         applied.values().all(|indexes| indexes.len() == 1)

@@ -7,14 +7,12 @@ use fastrand::Rng;
 use super::names::Names;
 use super::network::Distances;
 use super::swarm::{Feature, Features, PLAN_PERIOD};
-use super::workloads::counts::Counts;
 use crate::base::ids::NodeId;
 use crate::base::scheduler::Limits;
 use crate::base::slots::SlotMap;
 use crate::config::{CLOCK_DRIFT_PPM, Config, Settings};
 use crate::control::state::Birth;
 use crate::group::Level;
-use crate::machine::hosted::Maker;
 
 /// A millisecond, in nanoseconds.
 pub(super) const MS: u64 = 1_000_000;
@@ -169,7 +167,6 @@ impl Plan {
             // From far below a round trip to far above it.
             (Feature::BatchIntervals, |plan, rng| plan.batch_interval = Some(Duration::from_micros(64 << rng.u8(..8)))),
             (Feature::Leases, |plan, rng| plan.guests = rng.u32(1..=4)),
-            (Feature::StagedWrites, |plan, _| plan.host_counts()),
             (Feature::Transactions, Plan::add_transactors),
             (Feature::Events, Plan::add_producers),
             (Feature::Pipelines, Plan::add_pipelines),
@@ -276,20 +273,18 @@ impl Plan {
         {
             settings = settings.with_lazy_followers(interval);
         }
-        if !self.has(Feature::Resending) {
-            settings = settings.with_resending(false);
-        }
-        if self.has(Feature::WildClocks) && self.has(Feature::LeaseRaces) {
-            // The lease of a stalled leader must outlast a takeover.
-            settings = settings.with_adaptive_lease(false);
-        }
-        settings.with_machines(self.machines())
+        settings.with_adaptive_lease(self.is_lease_adaptive()).with_machines(self.machines())
+    }
+
+    /// With both of these faults, the lease of a stalled leader must outlast a takeover.
+    fn is_lease_adaptive(&self) -> bool {
+        !(self.has(Feature::WildClocks) && self.has(Feature::LeaseRaces))
     }
 
     /// Whether the engines differ from those of a new cluster of daemons only in their limits and timeouts.
     pub(super) fn has_node_defaults(&self) -> bool {
-        let switches = |it: Settings| (it.batch_interval(), it.is_resending(), it.is_lease_adaptive());
-        switches(self.settings()) == switches(self.settings().with_node_defaults()) && !self.has(Feature::Upgrade)
+        let has_default_batches = self.has(Feature::LazyFollowers) && self.batch_interval.is_none();
+        has_default_batches && self.is_lease_adaptive() && !self.has(Feature::Upgrade)
     }
 
     /// Returns the consistency level of the clients' requests.
@@ -374,11 +369,6 @@ impl Plan {
         self.config.scrub_keys = 1 << rng.u8(..8);
         self.config.scrub_period = Duration::from_micros(rng.u64(500..20_000));
         self.config.scrub_pass = Duration::from_millis(rng.u64(1..100));
-    }
-
-    #[expect(deprecated, reason = "it must keep working")]
-    fn host_counts(&mut self) {
-        self.config.machine = Some(Maker::new(Counts::default));
     }
 }
 

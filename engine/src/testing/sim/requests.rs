@@ -26,7 +26,7 @@ impl Sim {
         }
         if self.clients[client].is_guest() {
             self.note("a lease, a repeated request or one that waits was asked for");
-            let request = self.clients[client].visit(self.now, &mut self.guests);
+            let request = self.clients[client].visit(self.now, !self.upgrade.is_over(self.now), &mut self.guests);
             return self.send_request(client, request);
         }
         self.moment += 1;

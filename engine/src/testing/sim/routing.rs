@@ -10,7 +10,6 @@ use super::workloads::pipelines::CHAIN_REFUSED;
 use super::workloads::pipelines::failovers::{ANSWERED_BY_RECEIPT, RESENT};
 use super::workloads::versions::Asked;
 use super::workloads::workers::FIRST_WORKER;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
@@ -317,10 +316,6 @@ impl Host<Origin> for Performer<'_> {
         self.now
     }
 
-    fn feature_version(&self) -> FeatureVersion {
-        self.feature_version
-    }
-
     fn answer_bytes_max(&self) -> usize {
         usize::MAX
     }
@@ -338,7 +333,6 @@ impl Host<Origin> for Performer<'_> {
     }
 
     fn forward_chained(&mut self, to: ReplicaId, token: Token, task: &Task<'_>, chain: Chain) -> bool {
-        let chain = if self.feature_version >= FeatureVersion::V6 { chain } else { Chain::NONE };
         self.send_frame(to, Frame::Request(token, StoredTask::of(&Task { hops: task.hops + 1, ..*task }), chain));
         true
     }
@@ -462,10 +456,8 @@ impl Carried {
 
 impl Sim {
     pub(super) fn arrive_frame(&mut self, Carried { from, to, connection, frame }: Carried) {
-        match &frame {
-            Frame::Request(_, stored, _) => self.upgrade.check_understood(stored.task().bytes),
-            Frame::Message(bytes) => self.upgrade.check_understood(bytes),
-            Frame::Reply(..) => {}
+        if let Frame::Request(_, stored, _) = &frame {
+            self.upgrade.check_understood(stored.task().bytes);
         }
         if self.nodes[&to.node].incarnation == to.incarnation && self.links.delivers(from.node, to.node, connection) {
             self.deliver(to.node, Inbound::Frame(from, frame));

@@ -18,9 +18,6 @@ use super::Mode;
 
 /// Seeds that force no workload on.
 pub const SWARM_SEEDS: Range<u64> = 100_000_000..u64::MAX;
-/// A part of the [`SWARM_SEEDS`].
-#[deprecated(note = "these seeds draw like all others; use `SWARM_SEEDS`")]
-pub const LATER_SWARM_SEEDS: Range<u64> = 200_000_000..u64::MAX;
 /// [`SWARM_SEEDS`] that are this far apart have the same plan, and differ in the timing of its requests and faults.
 #[doc(hidden)]
 pub const PLAN_PERIOD: u64 = 10_000_000_000;
@@ -62,8 +59,8 @@ macro_rules! features {
 // Drawn in this order, so of two that exclude each other the earlier one wins.
 features! {
     /// No consistent core, and no shard between a client and the engine.
-    FixedLeaders "fixed leaders" Percent(0), needs [Sparse], excludes [Forwarding, LazyFollowers, Resending, Upgrade,
-        Joins, Losses, LeaseRaces];
+    FixedLeaders "fixed leaders" Percent(0), needs [Sparse], excludes [Forwarding, LazyFollowers, Upgrade, Joins,
+        Losses, LeaseRaces];
     Strings "strings" Percent(88);
     /// A long run of only the common workloads and faults.
     Sparse "sparse" Percent(12), needs [Strings], excludes [Quorums, Transactions, Events, Machines, Versions,
@@ -89,7 +86,7 @@ features! {
     Caches "caches" Percent(50), needs [LocalReads];
     PublishedValues "published values" Percent(50), needs [LocalReads];
     Leases "leases" Percent(33);
-    /// The holders of leases use a hosted state machine.
+    /// The holders of leases stage their writes.
     StagedWrites "staged writes" Percent(50), needs [Leases];
     Database "database" Percent(36);
     /// A write takes effect only once the database has accepted it.
@@ -111,7 +108,6 @@ features! {
     LazyFollowers "lazy followers" Percent(92);
     /// Lazy followers get their entries at another interval than the daemon's.
     BatchIntervals "batch intervals" Percent(15), needs [LazyFollowers];
-    Resending "resending" Percent(90);
     Upgrade "upgrade" Percent(20);
     FiveNodes "five nodes" Percent(33);
     Joins "joins" Percent(33);
@@ -149,16 +145,14 @@ features! {
     SlowCoreDisks "slow core disks" Percent(60), needs [Consensus];
     WrongMtu "wrong MTU" Percent(15), excludes [Sparse, NoFaults, WildClocks, LeaseRaces, Flips];
     MachineStreams "machine streams" Percent(75), needs [Machines];
-    /// A repair may move a leader, and needs feature version 5 and a member beyond the write quorum.
-    DeviatingInstances "deviating instances" Percent(40), needs [MachineStreams], excludes [NoFaults, Upgrade, Quorums];
-    /// The cluster time needs feature version 6, and monotonic clocks that keep their rate.
-    WrongWallClocks "wrong wall clocks" Percent(30), excludes [FixedLeaders, NoFaults, Upgrade, WildClocks];
-    /// Outages count against a lease below feature version 6, and its duration is not judged under the other faults.
-    Sessions "sessions" Percent(50), excludes [Sparse, Upgrade, WildClocks, Losses];
-    /// Its rules are those of feature version 7.
-    LeasedBuffers "leased buffers" Percent(25), needs [Events], excludes [Upgrade];
-    /// Likewise.
-    LeasedMachines "leased machines" Percent(40), needs [MachineStreams], excludes [Upgrade];
+    /// A repair may move a leader, and needs a member beyond the write quorum.
+    DeviatingInstances "deviating instances" Percent(40), needs [MachineStreams], excludes [NoFaults, Quorums];
+    /// The cluster time needs monotonic clocks that keep their rate.
+    WrongWallClocks "wrong wall clocks" Percent(30), excludes [FixedLeaders, NoFaults, WildClocks];
+    /// The duration of a lease is not judged under these faults.
+    Sessions "sessions" Percent(50), excludes [Sparse, WildClocks, Losses];
+    LeasedBuffers "leased buffers" Percent(25), needs [Events];
+    LeasedMachines "leased machines" Percent(40), needs [MachineStreams];
     SlewedClocks "slewed clocks" Percent(25), needs [LeaseRaces], excludes [WildClocks];
 }
 
@@ -209,6 +203,10 @@ impl Features {
         let mut rng = Rng::with_seed(seed % PLAN_PERIOD).fork();
         let density = [15, 15, 15, 25, 25, 50, 50, 88][rng.usize(..8)];
         for row in ROWS {
+            if row.feature == Feature::Upgrade {
+                // Without this unused draw, the hints in `tests/planted.rs` would have other plans.
+                rng.u8(..100);
+            }
             let percent = match row.odds {
                 Odds::IfLight(_) if self.costly_count() > 1 => 0,
                 Odds::Percent(percent) | Odds::IfLight(percent) => percent,

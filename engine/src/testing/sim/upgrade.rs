@@ -1,6 +1,6 @@
-//! The swarm's `upgrade`: a cluster forms at an older feature version, and an operator upgrades it during the faults.
+//! The swarm's `upgrade`: a cluster forms at the feature version of the previous release, and an operator upgrades it during the faults.
 //!
-//! Some nodes register as an older build. The operator restarts them one by one and requests the latest version. The core finalizes
+//! Some nodes register as that release. The operator restarts them one by one and requests the latest version. The core finalizes
 //! it by the [real steps](crate::control::upgrade), and each node learns of that after a delay of its own.
 //!
 //! All nodes run today's code. In place of an older build that would fail, the simulator checks that no log and no request between
@@ -16,7 +16,7 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
 use crate::machine::command::Command;
 use crate::protocol::entry::EntryKind;
-use crate::shard::{Code, Failed, Response, relay_version};
+use crate::shard::{Code, Failed, Response};
 use crate::util::flat::{FlatMap, FlatSet};
 
 pub(super) const SOMETIMES: [&str; 2] = [FINALIZED_UPGRADE, REFUSED];
@@ -25,6 +25,8 @@ pub(super) const SOMETIMES: [&str; 2] = [FINALIZED_UPGRADE, REFUSED];
 pub const FINALIZED_UPGRADE: &str = "an upgrade was finalized under faults";
 const REFUSED: &str = "a command was refused before an upgrade";
 
+/// The feature version of the only release from which a cluster can be upgraded while it runs.
+const PREVIOUS: FeatureVersion = FeatureVersion::V6;
 /// The interval between the operator's steps.
 const STEP_NS: u64 = 10 * MS;
 const DELAY_MAX_NS: u64 = 256 * MS;
@@ -43,28 +45,14 @@ pub(super) struct Upgrade {
 
 impl Upgrade {
     pub(super) fn new(plan: &Plan, mut rng: Rng) -> Self {
-        let latest = FeatureVersion::LATEST.number();
-        let oldest = match (plan.has(Feature::Sparse), plan.has(Feature::ReadThrough)) {
-            (true, _) => FeatureVersion::V1,
-            (_, true) => FeatureVersion::V4,
-            // Moves, stops and version vectors need it from the start.
-            (false, false) => FeatureVersion::V2,
-        };
-        // The last release is twice as likely as each earlier one.
-        let first = if plan.has(Feature::Upgrade) { rng.u8(oldest.number()..=latest).min(latest - 1) } else { latest };
         let nodes = (1..=plan.nodes + plan.joiners).map(NodeId);
         Self {
-            first_version: FeatureVersion::new(first),
+            first_version: if plan.has(Feature::Upgrade) { PREVIOUS } else { FeatureVersion::LATEST },
             outdated: (0..rng.u8(1..=3)).map(|_| NodeId(rng.u16(1..=plan.nodes))).collect(),
             begins_at: rng.u64(plan.chaos_ns / 8..plan.chaos_ns / 2),
             finalized_at: None,
             delays_ns: nodes.map(|node| (node, DELAY_MAX_NS >> rng.u8(..8))).collect(),
         }
-    }
-
-    /// Returns the version at which the cluster forms.
-    pub(super) fn first_version(&self) -> FeatureVersion {
-        self.first_version
     }
 
     /// Returns the newest version that a node's build supports.
@@ -88,8 +76,7 @@ impl Upgrade {
     pub(super) fn check_understood(&self, command: &[u8]) {
         if let (None, Ok(command)) = (self.finalized_at, Command::decode(command)) {
             let version = self.first_version;
-            let is_newer = command.needs_upgrade(version) || relay_version(&command) > Some(version);
-            assert!(!is_newer, "{command:?} was sent at feature version {version}");
+            assert!(!command.needs_upgrade(version), "{command:?} was sent at feature version {version}");
         }
     }
 }
@@ -132,27 +119,12 @@ impl Sim {
         self.schedule(self.now + STEP_NS + self.plan.distances.longest(), Event::Upgrade);
     }
 
-    /// Gives a turn to each node that has been idle since it learned of the finalization. Its engine gets the version only then.
-    pub(super) fn wake_for_upgrade(&mut self) {
-        for id in self.nodes.keys().copied().collect::<Vec<_>>() {
-            let known = self.upgrade.known_at(id, self.now);
-            if self.nodes[&id].engine().is_some_and(|engine| engine.feature_version() < known) {
-                self.want_turn(id, self.now);
-            }
-        }
-    }
-
     /// Restarts a node with the latest build, unless another initial node is down or a replica awaits its repair.
     fn replace_build(&mut self, id: NodeId) {
         if self.is_damaged() || self.nodes.range(..=NodeId(self.plan.nodes)).any(|(_, node)| node.shard.is_none()) {
             return;
         }
-        // Version 1 saves nothing.
-        if self.upgrade.first_version == FeatureVersion::V1 {
-            self.crash(id, 0);
-        } else {
-            self.stop_cleanly(id, 0);
-        }
+        self.stop_cleanly(id, 0);
         if self.nodes[&id].shard.is_none() {
             self.upgrade.outdated.remove(&id);
         }

@@ -1,7 +1,6 @@
 //! Simulated clients and operators, one module per feature, each with its oracle.
 
 mod blocked_rows;
-pub(super) mod counts;
 pub(super) mod cutovers;
 pub(super) mod events;
 pub(super) mod eviction;

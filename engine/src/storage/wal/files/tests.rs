@@ -44,7 +44,7 @@ fn a_tail_that_is_torn_at_any_byte_is_dropped_and_the_log_goes_on() {
         assert_eq!(found, [1], "torn at {at}");
         assert!(at % 2 == 1 || tail(&mut disk) != Tail::Damaged, "a short write at {at}");
         if at % 97 == 0 {
-            Writer::open(&mut disk, end).unwrap().append(&mut disk, &mut batch(3, 10)).unwrap();
+            Writer::open_before(&mut disk, end, Tail::Torn).unwrap().append(&mut disk, &mut batch(3, 10)).unwrap();
             assert_eq!(read(&mut disk).unwrap().0, [1, 3]);
         }
     }
@@ -163,7 +163,7 @@ fn a_confirmed_batch_is_damaged_even_if_it_is_wiped_and_the_log_goes_on_without_
     disk.edit(0, |file| file[start..end].fill(0));
     assert_eq!(tail(&mut disk), Tail::Damaged);
     let (_, end) = read(&mut disk).unwrap();
-    Writer::open(&mut disk, end).unwrap().append(&mut disk, &mut batch(3, 10)).unwrap();
+    Writer::open_before(&mut disk, end, Tail::Torn).unwrap().append(&mut disk, &mut batch(3, 10)).unwrap();
     assert_eq!((read(&mut disk).unwrap().0, tail(&mut disk)), (vec![1, 3], Tail::Clean));
 }
 

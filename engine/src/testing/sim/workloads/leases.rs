@@ -35,8 +35,8 @@ const NAMES: u32 = 2;
 /// A client of the lease workload.
 #[derive(Debug, Default)]
 pub(in crate::testing::sim) struct Guest {
-    /// Whether it also stages writes and uses the application's state machine.
-    is_hosting: bool,
+    /// Whether it also stages writes.
+    is_staging: bool,
     /// Whether it takes short leases, never waits in a queue, and sometimes renews at the last moment.
     is_late: bool,
     /// Whether its next request is such a renewal.
@@ -103,11 +103,11 @@ pub(in crate::testing::sim) struct GuestBook {
 
 impl Guest {
     pub(in crate::testing::sim) fn all(plan: &Plan) -> Vec<Self> {
-        let (is_hosting, names, numbers) =
+        let (is_staging, names, numbers) =
             (plan.has(Feature::StagedWrites), plan.names, (0..NAMES).filter(|_| plan.guests > 0));
         let resources: Vec<String> = numbers.map(|number| names.resource(&format!("l{number}"))).collect();
         let is_late = plan.has(Feature::LeaseRaces);
-        let guest = |_| Self { is_hosting, is_late, names, resources: resources.clone(), ..Self::default() };
+        let guest = |_| Self { is_staging, is_late, names, resources: resources.clone(), ..Self::default() };
         (0..plan.guests).map(guest).collect()
     }
 
@@ -177,11 +177,11 @@ impl Guest {
                 if is_open || self.turned_to.0 != resource {
                     self.turned_to = (resource, self.turned_to.1 + 1);
                 }
-                let verb = if self.is_hosting && rng.bool() { LeaseVerb::Stage } else { LeaseVerb::Grant };
+                let verb = if self.is_staging && rng.bool() { LeaseVerb::Stage } else { LeaseVerb::Grant };
                 let ttl = rng.u64(if self.is_late { 20..40 } else { 20..400 }) * MS;
                 Deed::Lease { resource, verb, asked_at: now, ttl }
             }
-            (..) if self.is_late || (self.is_hosting && rng.bool()) => Deed::Look { resource },
+            (..) if self.is_late || (self.is_staging && rng.bool()) => Deed::Look { resource },
             (..) => Deed::Other,
         }
     }
@@ -193,10 +193,7 @@ impl Guest {
         match deed {
             Deed::Once { counter, number } => {
                 let (key, id) = (self.names.key(&format!("o{counter}")), format!("0-{me}.{number}"));
-                // Counter 0 uses the application's state machine, if there is one.
-                let op = if self.is_hosting && counter == 0 { Op::Hosted } else { Op::Increment };
-                let number = i64::from(op == Op::Increment);
-                let command = Command { number, ..Command::new(op, key.as_bytes()) };
+                let command = Command { number: 1, ..Command::new(Op::Increment, key.as_bytes()) };
                 let bytes = carried(Carried { fence: None, request: Some(id.as_bytes()) }, command);
                 (key, bytes)
             }
@@ -264,10 +261,6 @@ impl Guest {
         let answer = Answer::read(answer).expect("the engine writes whole answers").0;
         match (self.last.take(), answer) {
             (Some(Deed::Once { counter, number }), Answer::Int(told)) => book.count(counter, (me, number), told),
-            (Some(Deed::Once { counter, number }), Answer::Bulk(text)) => {
-                let told = core::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
-                book.count(counter, (me, number), told.expect("a count"));
-            }
             (Some(Deed::Once { .. }), other) => panic!("an increment was answered {other:?}"),
             (Some(Deed::Lease { resource, verb, asked_at, ttl }), Answer::Map { .. }) => {
                 let until = asked_at + book.relied_ns(ttl);

@@ -4,7 +4,7 @@
 //!
 //! With the built-in [`Alarms`], a client also checks that each input is applied once, that each timer fires exactly when it is
 //! due, that the instance never ages faster than true time, and that its version is an activated one and never falls.
-//! [Traders](trader) check the features that need version 5 or 6.
+//! [Traders](trader) check the features around output streams.
 
 mod archivist;
 pub(in crate::testing::sim) mod bettor;
@@ -24,7 +24,6 @@ use std::sync::Arc;
 use fastrand::Rng;
 
 use self::book::Book;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
 use crate::base::slots::slot_of;
 use crate::base::time::{LogTime, nanos};
@@ -115,8 +114,7 @@ impl Sim {
         if let Some((subject, engine)) =
             self.plan.subject.as_ref().zip(self.nodes.get_mut(&id).and_then(|it| it.engine_mut()))
         {
-            // An operator activates a version with maps after finalizing the upgrade.
-            let has_maps = engine.feature_version() >= FeatureVersion::V6 && self.now > self.plan.chaos_ns / 16;
+            let has_maps = self.now > self.plan.chaos_ns / 16;
             let book = (self.plan.traders > 0).then(|| (Book::NAME.to_owned(), 1 + u32::from(has_maps)));
             engine.set_machine_versions(book.into_iter().chain([(subject.name.to_owned(), version)]).collect());
         }
@@ -198,7 +196,7 @@ impl Caller {
         let subject = plan.subject.clone()?;
         let key = Self::key_of(&subject, plan.names, number);
         let input = Some((subject.input)(rng.u64(..)));
-        let has_lane = number % 2 == 1 && subject.name == Alarms::NAME && !plan.has(Feature::Upgrade);
+        let has_lane = number % 2 == 1 && subject.name == Alarms::NAME;
         Some(Self {
             key,
             subject,

@@ -2,13 +2,11 @@
 //!
 //! - All replicas derive the same messages from an entry.
 //! - A node gets them in log order, each once, and a retired group's before its successors'. It skips none without a notice.
-//! - None is both broadcast and relayed when an upgrade is finalized.
 //!
 //! A group with an accepted loss reuses log indexes, and is not checked.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::machine::publication::Publication;
 use crate::shard::Published;
@@ -25,19 +23,13 @@ pub(in crate::testing::sim) const SOMETIMES: [&str; 2] = [RELAYED, SKIPPED];
 #[derive(Default)]
 pub(in crate::testing::sim) struct Ledger {
     committed: FlatMap<GroupId, BTreeMap<LogIndex, Publication>>,
-    /// Messages through these entries were sent at most once.
-    broadcast_through: FlatMap<GroupId, LogIndex>,
-    /// The ends of leases that were broadcast. Their tokens make them unique.
-    broadcast: BTreeSet<Vec<u8>>,
 }
 
-/// What one process has received and broadcast.
+/// What one process has received.
 #[derive(Default)]
 pub(in crate::testing::sim) struct Subscriber {
     /// Of this turn: runs of messages, or `None` for a notice.
     received: Vec<(GroupId, Option<Vec<Publication>>)>,
-    broadcast: Vec<Vec<u8>>,
-    has_broadcast_script: bool,
     positions: FlatMap<GroupId, Position>,
     /// How far its own replicas are in the ledger.
     observed: FlatMap<GroupId, LogIndex>,
@@ -61,20 +53,17 @@ impl Subscriber {
     pub(in crate::testing::sim) fn record_gap(&mut self, group: GroupId) {
         self.received.push((group, None));
     }
-
-    pub(in crate::testing::sim) fn record_broadcast(&mut self, channel: &[u8], payload: &[u8]) {
-        self.has_broadcast_script |= channel == b"counted";
-        if payload.starts_with(b"released") || payload.starts_with(b"expired") {
-            self.broadcast.push([channel, payload].concat());
-        }
-    }
 }
 
 impl Ledger {
     /// Returns the entry whose messages must come next, unless a notice does.
     fn owed(&self, group: GroupId, position: Position) -> Option<LogIndex> {
-        let after = position.last.max(self.broadcast_through.get(&group).copied().unwrap_or_default());
-        self.committed.get(&group)?.range(after.next()..).next().map(|(index, _)| *index).filter(|_| !position.may_skip)
+        self.committed
+            .get(&group)?
+            .range(position.last.next()..)
+            .next()
+            .map(|(index, _)| *index)
+            .filter(|_| !position.may_skip)
     }
 
     fn check(&self, node: NodeId, group: GroupId, position: Position, got: &Publication) {
@@ -83,9 +72,6 @@ impl Ledger {
         assert!(owed.is_none_or(|owed| owed >= index), "node {node} misses the messages of {owed:?} of group {group}");
         let committed = self.committed.get(&group).and_then(|all| all.get(&index));
         assert!(committed.is_none_or(|it| it == got), "node {node} gets other messages of group {group}: {got:?}");
-        let is_repeated =
-            got.messages().any(|(channel, payload)| self.broadcast.contains(&[channel, payload].concat()));
-        assert!(!is_repeated, "node {node} gets the messages of entry {index} of group {group} after their broadcast");
     }
 }
 
@@ -95,13 +81,8 @@ impl Sim {
         let Some(core) = self.core.as_ref().filter(|_| self.plan.has(Feature::Relays)) else { return };
         let (node, ledger) = (self.nodes.get_mut(&id).expect("it has had a turn"), &mut self.messages);
         let (Some(shard), subscriber) = (&node.shard, &mut node.connections.subscriber) else { return };
-        let may_broadcast = self.upgrade.first_version() < FeatureVersion::V5;
-        assert!(may_broadcast || !subscriber.has_broadcast_script, "only node {id} had the message of a script");
-        ledger.broadcast.extend(subscriber.broadcast.drain(..));
         for group in shard.engine().groups().iter().map(|group| group.id()).filter(|group| !core.has_lost(*group)) {
             let Some(retained) = shard.engine().retained(group) else { continue };
-            let through = ledger.broadcast_through.entry(group).or_default();
-            *through = retained.broadcast_through.unwrap_or_default().max(*through);
             for own in retained.outbox.after(subscriber.observed.insert(group, retained.applied).unwrap_or_default()) {
                 let known =
                     ledger.committed.entry(group).or_default().entry(own.index()).or_insert_with(|| own.clone());

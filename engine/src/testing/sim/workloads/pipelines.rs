@@ -61,9 +61,9 @@ impl Plan {
         self.config.waiters_max = self.config.waiters_max.max(16);
     }
 
-    /// Returns how long a node must try before it may tell a pipeline that its leader did not answer, if it resends writes.
-    pub(in crate::testing::sim) fn outage_min(&self) -> Option<Duration> {
-        self.has(Feature::Resending).then(|| self.config.request_timeout.saturating_sub(Duration::from_millis(10)))
+    /// Returns how long a node must try before it may tell a pipeline that its leader did not answer.
+    pub(in crate::testing::sim) fn outage_min(&self) -> Duration {
+        self.config.request_timeout.saturating_sub(Duration::from_millis(10))
     }
 
     /// Whether their keys match `reads.any`.

@@ -3,6 +3,9 @@
 //!
 //! The lease outlasts the run and only changes hands, so a write without its token must always be refused. A handover also fences the
 //! delayed copies of all earlier writes, which lets these clients know the exact state.
+//!
+//! Their checks are those of feature version 7. During an upgrade they set up their buffer or machine, and then only hand the lease over
+//! until every node knows the new version.
 
 use fastrand::Rng;
 
@@ -58,7 +61,14 @@ impl Tenant {
     }
 
     /// Returns the routing key and the command of the current request.
-    pub(in crate::testing::sim) fn next(&mut self) -> (String, Vec<u8>) {
+    pub(in crate::testing::sim) fn next(&mut self, is_upgrading: bool) -> (String, Vec<u8>) {
+        let is_set_up = match &self.work {
+            Work::Feeding(feeder) => feeder.is_set_up(),
+            Work::Betting(bettor) => bettor.is_set_up(),
+        };
+        if is_upgrading && is_set_up && !self.tenure.is_changing() {
+            self.tenure.hand_over();
+        }
         let command = self.tenure.next().unwrap_or_else(|| match &mut self.work {
             Work::Feeding(feeder) => feeder.next(&self.tenure),
             Work::Betting(bettor) => bettor.next(&self.tenure),

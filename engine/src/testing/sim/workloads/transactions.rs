@@ -55,8 +55,8 @@ pub(in crate::testing::sim) struct Transactor {
     steps_done: u32,
     /// Where the leader has registered the watch of the next commit.
     registered: Option<EntryId>,
-    /// The padding that makes an entry large. `None` during an upgrade, when a leader may refuse that.
-    large_bytes: Option<usize>,
+    /// The padding that makes an entry large.
+    large_bytes: usize,
     probe: Probe,
     /// Present if wall clocks are wrong.
     aging: Option<Aging>,
@@ -96,7 +96,6 @@ impl Transactor {
     pub(in crate::testing::sim) fn new(number: u32, plan: &Plan, rng: Rng) -> Self {
         let (names, settings) = (plan.names, plan.config.clone().build().expect("a plan has valid limits"));
         let large_bytes = settings.regular_bytes_max() + 2 * settings.segment_bytes;
-        let large_bytes = (!plan.has(Feature::Upgrade)).then_some(large_bytes);
         let probe = Probe::new(probe_key(number, names));
         let aging = plan.has(Feature::WrongWallClocks).then(|| Aging::new(aging_key(number, names)));
         Self {
@@ -123,7 +122,7 @@ impl Transactor {
 
     /// Returns the padding of the current commit, which is the same for its retries.
     fn padding_bytes(&self) -> Option<usize> {
-        self.large_bytes.filter(|_| self.steps_done % 7 == 3)
+        (self.steps_done % 7 == 3).then_some(self.large_bytes)
     }
 
     fn batch_key(&self, position: usize) -> String {

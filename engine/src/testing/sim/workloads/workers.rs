@@ -92,7 +92,7 @@ enum Pending {
     Read(Vec<u64>),
     Count(u64),
     Sketch(sketches::Write),
-    /// Its source may be missing, or too large for an earlier feature version.
+    /// Its source may be missing.
     Share,
     Other,
     /// It was sent before an accepted loss.

@@ -92,6 +92,11 @@ impl Feeder {
         }
     }
 
+    /// Whether its stream is configured.
+    pub(in crate::testing::sim::workloads) fn is_set_up(&self) -> bool {
+        !matches!(self.steps[0], Step::Write(Write::Configure, Proof::Current))
+    }
+
     /// Returns the command of the current step.
     pub(in crate::testing::sim::workloads) fn next(&mut self, tenure: &Tenure) -> Vec<u8> {
         self.sent_count += 1;

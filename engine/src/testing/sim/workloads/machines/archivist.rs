@@ -1,5 +1,5 @@
 //! Dumps a [book](super::book) in parts while it runs, follows its journal into an archive on a disk that fails, trims the stream
-//! behind that, and replays the archive. Needs feature version 6.
+//! behind that, and replays the archive.
 //!
 //! The replay must agree and cover the inputs since the dump. Only the stream's length limit may leave a gap.
 

@@ -95,6 +95,11 @@ impl Bettor {
         Self { rng, steps, steps_done: 0, round: 0, input_count: 0, acknowledged: 0, watch: None }
     }
 
+    /// Whether its market and its book exist. A node refuses the first order until it knows feature version 7.
+    pub(in crate::testing::sim::workloads) fn is_set_up(&self) -> bool {
+        self.input_count > 0
+    }
+
     /// Returns the command of the current step.
     pub(in crate::testing::sim::workloads) fn next(&self, tenure: &Tenure) -> Vec<u8> {
         let [market, book] = [Watched::Market, Watched::Book].map(|it| it.key(tenure));

@@ -34,7 +34,7 @@ enum Method {
 }
 
 impl Consumer {
-    /// Creates one that blocks as a native client does, which needs feature version 5. The default alternates `XRANGE` and `XREAD`.
+    /// Creates one that blocks as a native client does. The default alternates `XRANGE` and `XREAD`.
     pub(super) fn following() -> Self {
         Self { position: 0, method: Method::Follow(Vec::new()) }
     }

@@ -1,4 +1,4 @@
-//! Freezes a [book](super::book), dumps it, loads that state again in parts, and resumes it. Needs feature version 6.
+//! Freezes a [book](super::book), dumps it, loads that state again in parts, and resumes it.
 //!
 //! Its writes have request ids, so each part must be accepted, whatever has happened to the replicas since the one before.
 

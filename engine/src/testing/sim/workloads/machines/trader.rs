@@ -69,14 +69,10 @@ impl Trader {
             key,
             request: Request::draw_order(&lease, &mut rng),
             has_journal: rng.bool() && !may_deviate,
-            archivist: (!plan.has(Feature::Upgrade) && rng.u8(..4) > 0).then(|| Box::new(Archivist::new(rng.fork()))),
+            archivist: (rng.u8(..4) > 0).then(|| Box::new(Archivist::new(rng.fork()))),
             rng,
             known: Totals::default(),
-            consumer: if position > 0 && !plan.has(Feature::Upgrade) {
-                Consumer::following()
-            } else {
-                Consumer::default()
-            },
+            consumer: if position > 0 { Consumer::following() } else { Consumer::default() },
             filled_at: None,
             deadlines: Deadlines::new(plan),
             session: Session::new(lease),
@@ -170,16 +166,14 @@ impl Trader {
 
     fn must_retry(&self, answer: &[u8]) -> bool {
         let Some((Answer::Error(text), _)) = Answer::read(answer) else { return false };
-        (self.has_upgrade && String::from_utf8_lossy(text).contains("feature version 5"))
-            || (self.may_deviate && (text.starts_with(b"MACHINEFAULT") || text.starts_with(b"FROZEN")))
+        self.may_deviate && (text.starts_with(b"MACHINEFAULT") || text.starts_with(b"FROZEN"))
     }
 
     fn draw(&mut self) -> Request {
-        let is_current = !self.has_upgrade && !self.may_deviate;
         match self.rng.u8(..16) {
-            6 if is_current => Request::QueryWithPosition,
+            6 if !self.may_deviate => Request::QueryWithPosition,
             // A load would leave a gap in the journal.
-            11 if is_current && !self.has_journal && self.rng.u8(..3) == 0 => {
+            11 if !self.may_deviate && !self.has_journal && self.rng.u8(..3) == 0 => {
                 Request::Load(Loader::new(self.rng.u64(..)))
             }
             0..6 => Request::draw_order(self.session.name(), &mut self.rng),

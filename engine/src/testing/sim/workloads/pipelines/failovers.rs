@@ -36,7 +36,7 @@ pub(in crate::testing::sim) const RESENT: &str = "a write in doubt was sent agai
 
 /// Three nodes with the default limits, no faults and no other client. Every message takes a millisecond.
 pub(super) fn quiet_cluster(features: &[Feature]) -> Sim {
-    let features = Features::default().with(&[Feature::LazyFollowers, Feature::Resending]).with(features);
+    let features = Features::default().with(&[Feature::LazyFollowers]).with(features);
     let config = Config { log_bytes: 16 << 20, ..Config::default() };
     start(Plan { partitions: 64, pipelines: 1, config, ..Plan::quiet(3, features) })
 }

@@ -20,7 +20,7 @@ impl Story {
 
 #[test]
 fn no_write_overtakes_one_that_its_leader_had_no_room_for() {
-    let features = Features::default().with(&[Feature::LazyFollowers, Feature::Resending]);
+    let features = Features::default().with(&[Feature::LazyFollowers]);
     let config = Config { log_bytes: 16 << 20, waiters_max: 16, ..Config::default() };
     let mut story = Story::at_follower_of(start(Plan { pipelines: 1, config, ..Plan::quiet(3, features) }));
     // The leader is full until the first writes commit, and has room again for the last ones.

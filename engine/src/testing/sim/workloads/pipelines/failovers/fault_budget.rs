@@ -5,7 +5,7 @@ use crate::machine::keys::kv::Damage;
 use crate::testing::sim::workloads::wal::WalPlan;
 
 fn with_a_damaged_follower(wal: WalPlan) -> Story {
-    let features = Features::default().with(&[Feature::Resending, Feature::Wal]);
+    let features = Features::default().with(&[Feature::Wal]);
     let config = Config { log_bytes: 16 << 20, ..Config::default() };
     let plan = Plan { pipelines: 1, wal: Some(wal), config, ..Plan::quiet(3, features) };
     let mut story = Story::at_follower_of(start(plan));
@@ -47,7 +47,7 @@ fn no_other_copy_is_destroyed_until_a_repair_is_on_disk() {
 
 #[test]
 fn no_replica_is_damaged_while_its_group_has_yet_to_shrink_to_one() {
-    let mut sim = start(Plan { pipelines: 1, ..Plan::quiet(3, Features::default().with(&[Feature::Resending])) });
+    let mut sim = start(Plan { pipelines: 1, ..Plan::quiet(3, Features::default()) });
     assert!(sim.nodes.keys().all(|id| sim.may_damage(*id)));
     while sim.core.as_ref().unwrap().state.quorum_config().replicas() > 1 {
         sim.reconfigure();

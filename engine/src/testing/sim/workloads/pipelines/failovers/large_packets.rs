@@ -6,7 +6,7 @@ use crate::testing::sim::plan::Accuracy;
 
 #[test]
 fn leaders_leave_a_link_that_drops_large_packets_and_it_stays_cut_until_it_heals() {
-    let features = Features::default().with(&[Feature::LazyFollowers, Feature::Resending]);
+    let features = Features::default().with(&[Feature::LazyFollowers]);
     let config = Config { log_bytes: 16 << 20, ..Config::default() };
     let plan = Plan { pipelines: 1, config, topology: Some(Accuracy::Exact), ..Plan::quiet(3, features) };
     let mut story = Story::at_follower_of(start(plan));

@@ -6,7 +6,7 @@ use crate::machine::command::{Command, Op};
 use crate::shard::{Code, Failed};
 
 pub(super) fn with_write_quorum(write_quorum: usize) -> Story {
-    let features = Features::default().with(&[Feature::LazyFollowers, Feature::Resending]);
+    let features = Features::default().with(&[Feature::LazyFollowers]);
     let config = Config { log_bytes: 16 << 20, ..Config::default() };
     Story::at_follower_of(start(Plan { pipelines: 1, write_quorum, config, ..Plan::quiet(3, features) }))
 }

@@ -60,7 +60,7 @@ impl Machine for Counter {
 
 /// Returns a story at the leader's node, another node, and a hash tag of the group.
 fn at_leader() -> (Story, NodeId, String) {
-    let features = Features::default().with(&[Feature::LazyFollowers, Feature::Resending]);
+    let features = Features::default().with(&[Feature::LazyFollowers]);
     let config = Config { log_bytes: 16 << 20, ..Config::default() };
     let subject = Some(Subject::of::<Counter>(|_| Vec::new()));
     let plan = Plan { partitions: 64, pipelines: 1, config, subject, ..Plan::quiet(3, features) };

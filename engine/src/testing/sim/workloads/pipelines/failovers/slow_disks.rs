@@ -5,7 +5,7 @@ use crate::testing::sim::workloads::wal::WalPlan;
 
 impl Story {
     fn with_disks() -> Self {
-        let features = Features::default().with(&[Feature::Resending, Feature::Wal]);
+        let features = Features::default().with(&[Feature::Wal]);
         let config = Config { log_bytes: 16 << 20, ..Config::default() };
         let plan = Plan { pipelines: 1, wal: Some(WalPlan::STEADY), config, ..Plan::quiet(3, features) };
         Self::at_follower_of(start(plan))
