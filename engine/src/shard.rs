@@ -36,6 +36,7 @@ mod resending;
 mod response;
 #[doc(hidden)]
 pub mod router;
+mod shims;
 pub mod sink;
 mod tracking;
 mod unwritable;
@@ -55,7 +56,6 @@ use crate::engine::{Chores, ContainedPanic, Engine, Input};
 use crate::group::Level;
 use crate::group::output::Output;
 use crate::machine::command::Command;
-use crate::machine::extension::routing::Kind;
 use crate::protocol::topology::Topology;
 use crate::util::flat::FlatMap;
 use blocking::long_polls::LongPolls;
@@ -63,7 +63,7 @@ use following::Following;
 use jobs::Row;
 use loading::LoadingGroups;
 use pending::{Pending, Requester};
-use router::{Effect, Failure, RoutingTable, Task};
+use router::{Effect, Failure, ReadRound, RoutingTable, Task};
 use sink::{Acceptance, Claim, Refused, Settled, Sharing, Sink};
 use versions::Versions;
 use wal::{Batch, Disk, End, Heir, Limits, Log, Mode, Recorder, Recovery, Writer};
@@ -173,24 +173,17 @@ impl<O: Copy> Shard<O> {
         self.pending.perform_versions(&mut self.versions, host);
     }
 
-    /// Handles a read index query or its reply; see [`router::Router::receive`].
-    pub fn receive_read_index(&mut self, now: Instant, message: &Command<'_>) -> Option<Command<'_>> {
-        self.pending.router.receive(&mut self.engine, now, message)
-    }
-
-    /// As [`Shard::receive_read_index`]. Before it replies to a query, it sends `from` the entries that were held back from it.
-    pub fn receive_read_index_from(
-        &mut self,
-        host: &mut impl Host<O>,
-        from: NodeId,
-        message: &Command<'_>,
-    ) -> Option<Command<'_>> {
-        if matches!(Kind::of(message), Some((Kind::ReadIndexQuery, _)))
-            && let Some(outputs) = self.engine.catch_up_reader(host.now(), from)
-        {
+    /// Sends `from` the entries that were held back from it, and returns the reply to its read index query.
+    pub fn answer_read_index(&mut self, host: &mut impl Host<O>, from: NodeId, query: ReadRound<'_>) -> Command<'_> {
+        if let Some(outputs) = self.engine.catch_up_reader(host.now(), from) {
             self.pending.perform(outputs, host);
         }
-        self.receive_read_index(host.now(), message)
+        self.pending.router.answer_query(&mut self.engine, host.now(), query)
+    }
+
+    /// Handles the reply to a read index query. Queued reads may be able to go on afterwards.
+    pub fn receive_read_index(&mut self, reply: ReadRound<'_>) {
+        self.pending.router.record_reply(reply);
     }
 
     /// Enters a configuration update in the routing table. Returns the groups that it retires.

@@ -8,6 +8,7 @@ use super::{Batch, Cursor, Event, Options, Start};
 use crate::group::changes::COUNT_MAX;
 use crate::machine::command::{Command, push_item};
 use crate::machine::extension::routing::Kind;
+use crate::shard::router::Message;
 
 /// What a native client asks. The answer is a byte string that holds a [`Batch`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -34,8 +35,13 @@ impl Request {
     #[inline]
     #[must_use]
     pub fn of(command: &Command<'_>) -> Option<Self> {
-        let (Kind::Feed, arguments) = Kind::of(command)? else { return None };
-        let request: Self = postcard::from_bytes(arguments).ok()?;
+        if let Message::Feed(bytes) = Message::decode(command)? { Self::decode(bytes) } else { None }
+    }
+
+    /// Decodes the untrusted bytes of a [`Message::Feed`].
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let request: Self = postcard::from_bytes(bytes).ok()?;
         // The same checks as for a cursor that comes as text.
         let Start::At(cursor) = &request.start else { return Some(request) };
         Cursor::parse(cursor.to_string().as_bytes()).map(|_| request)

@@ -112,10 +112,9 @@ impl<O: Copy> Shard<O> {
         }));
     }
 
-    /// Handles a command from another node if it is about eviction. Returns whether it is.
-    pub(super) fn receive_eviction(&mut self, now: Instant, command: &Command<'_>) -> bool {
-        let Some((Kind::Eviction, bytes)) = Kind::of(command) else { return false };
-        let Some(eviction) = &mut self.eviction else { return true };
+    /// Handles the bytes of an [eviction message](super::router::Message::Eviction).
+    pub fn receive_eviction(&mut self, now: Instant, bytes: &[u8]) {
+        let Some(eviction) = &mut self.eviction else { return };
         match postcard::from_bytes(bytes) {
             Ok(Message::Used(digests)) => {
                 digests.into_iter().take(HINTS_MAX).for_each(|digest| _ = eviction.increment(digest));
@@ -125,7 +124,6 @@ impl<O: Copy> Shard<O> {
             }
             Err(_) => {}
         }
-        true
     }
 }
 

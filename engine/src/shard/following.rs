@@ -41,12 +41,6 @@ impl Following {
 }
 
 impl<O: Copy> Shard<O> {
-    /// Does nothing: a shard always relays changes.
-    pub fn relay_changes(&mut self) {}
-
-    /// Does nothing: a shard always relays messages.
-    pub fn relay_messages(&mut self) {}
-
     /// Starts or stops delivering the messages of this shard's groups.
     #[inline]
     pub fn follow_messages(&mut self, now: Instant, is_wanted: bool) {
@@ -109,10 +103,10 @@ impl<O: Copy> Shard<O> {
         has_source && is_reached(config.leader) && reached() >= config.write_quorum
     }
 
-    /// Handles a command from another node if it is a relay or eviction message. Returns whether it is.
-    pub fn receive_relayed(&mut self, host: &mut impl Host<O>, from: NodeId, command: &Command<'_>) -> bool {
-        match Message::decode(command) {
-            None => return self.receive_eviction(host.now(), command),
+    /// Handles the bytes of a [relay message](super::router::Message::Relay).
+    pub fn receive_relay(&mut self, host: &mut impl Host<O>, from: NodeId, bytes: &[u8]) {
+        match Message::decode(bytes) {
+            None => {}
             Some(Message::Watch(requests)) => self.following.watchers.handle(host.now(), &self.engine, from, requests),
             Some(Message::Changes(batches)) => {
                 self.following.watches.handle(host, self.pending.router.table(), batches)
@@ -124,10 +118,10 @@ impl<O: Copy> Shard<O> {
             Some(Message::Detour(detour)) => self.following.messages.handle_detour(host, &self.engine, detour),
         }
         self.review_following();
-        true
     }
 
-    /// Sends a query of the host to the CPU of `node` that owns `group`, once. That host finds it with [`Shard::query_in`].
+    /// Sends a query of the host to the CPU of `node` that owns `group`, once. It arrives as a
+    /// [host query](super::router::Message::HostQuery).
     pub fn ask_node(
         &mut self,
         host: &mut impl Host<O>,
@@ -147,14 +141,6 @@ impl<O: Copy> Shard<O> {
     pub fn query<'a>(kind: u8, query: &[u8], value: &'a mut Vec<u8>) -> Command<'a> {
         push_item(value, query);
         Kind::HostQuery.command(kind.into(), value)
-    }
-
-    /// Returns the kind and content of a query that another node has sent with [`Shard::ask_node`].
-    #[inline]
-    #[must_use]
-    pub fn query_in<'a>(command: &Command<'a>) -> Option<(u8, &'a [u8])> {
-        let (Kind::HostQuery, query) = Kind::of(command)? else { return None };
-        Some((u8::try_from(command.time).ok()?, query))
     }
 
     /// Reports and relays what was committed in this turn.
@@ -192,12 +178,6 @@ impl<O: Copy> Shard<O> {
             *self.scheduler().budget() = budget;
             self.scheduler().leave(slice);
         }
-    }
-
-    /// Returns `true`: all nodes understand relay messages.
-    #[must_use]
-    pub fn can_relay(&self) -> bool {
-        true
     }
 
     #[cfg(feature = "testing")]

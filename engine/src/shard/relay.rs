@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Host;
 use crate::base::ids::{Epoch, GroupId, LogIndex};
-use crate::machine::command::{Command, push_item};
+use crate::machine::command::push_item;
 use crate::machine::extension::routing::Kind;
 use crate::machine::publication::Publication;
 
@@ -102,8 +102,7 @@ pub(super) struct Item {
 }
 
 impl Message {
-    pub(super) fn decode(command: &Command<'_>) -> Option<Self> {
-        let (Kind::Relay, bytes) = Kind::of(command)? else { return None };
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         postcard::from_bytes(bytes).ok()
     }
 

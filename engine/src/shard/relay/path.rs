@@ -70,6 +70,6 @@ impl Detour {
     }
 
     pub(super) fn decode(&self) -> Option<Message> {
-        postcard::from_bytes(&self.message).ok()
+        Message::decode(&self.message)
     }
 }

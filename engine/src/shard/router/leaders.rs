@@ -5,6 +5,7 @@
 //!
 //! The answer to a query for [`FAILED_NODES`] is one string of node ids in the same encoding, or nil if the node cannot tell.
 
+use super::Message;
 use crate::base::ids::{CpuId, NodeId, Slot};
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::Command;
@@ -34,7 +35,7 @@ pub fn query(version: u64) -> Command<'static> {
 #[inline]
 #[must_use]
 pub fn known_version(command: &Command<'_>) -> Option<u64> {
-    matches!(Kind::of(command), Some((Kind::Leaders, _))).then_some(command.time.cast_unsigned())
+    if let Message::Leaders { known_version } = Message::decode(command)? { Some(known_version) } else { None }
 }
 
 /// Returns the answer to a query. If a leader is unknown, the map has version 0, so that the client asks again.

@@ -10,12 +10,11 @@ use std::collections::VecDeque;
 
 use super::read_index::{ReadIndexes, Round, Status};
 use super::task::EVERYTHING;
-use super::{Router, Task};
+use super::{ReadRound, Router, Task};
 use crate::base::ids::{EntryId, GroupId, NodeId, Slot};
 use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::machine::command::Command;
-use crate::machine::extension::routing::Kind;
 use crate::util::command_buffer::CommandBuffer;
 use crate::util::id_map::IdMap;
 
@@ -267,20 +266,12 @@ impl<O: Copy> Router<O> {
         self.read_indexes.has_wanted() && self.read_indexes.send(link_of, send)
     }
 
-    /// Whether a command from another node is for [`Router::receive`].
-    #[inline]
-    #[must_use]
-    pub fn is_message(command: &Command<'_>) -> bool {
-        matches!(Kind::of(command), Some((Kind::ReadIndexQuery | Kind::ReadIndexReply, _)))
+    /// Returns the reply to another router's query.
+    pub(crate) fn answer_query(&mut self, engine: &mut Engine, now: Instant, query: ReadRound<'_>) -> Command<'_> {
+        self.read_indexes.answer(engine, now, query.number, query.elements)
     }
 
-    /// Handles a message of another router. Returns the reply to send back; without one, queued reads may be able to go on.
-    pub fn receive(&mut self, engine: &mut Engine, now: Instant, message: &Command<'_>) -> Option<Command<'_>> {
-        let (kind, arguments) = Kind::of(message)?;
-        if kind == Kind::ReadIndexQuery {
-            return Some(self.read_indexes.answer(engine, now, message.time, arguments));
-        }
-        self.read_indexes.record_reply(message.time, arguments);
-        None
+    pub(crate) fn record_reply(&mut self, reply: ReadRound<'_>) {
+        self.read_indexes.record_reply(reply.number, reply.elements);
     }
 }

@@ -445,8 +445,6 @@ impl Sim {
             &mut shard,
             self.read_through.as_ref().map(super::workloads::read_through::Workload::keys),
         );
-        shard.relay_changes();
-        shard.relay_messages();
         if self.plan.has(Feature::Relays) {
             shard.follow_changes(true);
             shard.follow_messages(Instant(0), true);

@@ -17,7 +17,7 @@ use crate::group::Level;
 use crate::group::output::{Output, Token};
 use crate::machine::collections;
 use crate::machine::command::Command;
-use crate::shard::router::{Effect, ReadQueue, Retry, Session, StoredTask, Task};
+use crate::shard::router::{Effect, Message, ReadQueue, Retry, Session, StoredTask, Task};
 use crate::shard::{
     Arrival, BrokenChains, Chain, Changed, Failed, Host, Order, Position, Published, Response, Shard, Source, versions,
 };
@@ -170,11 +170,21 @@ impl Performer<'_> {
                 }
             }
             Frame::Message(bytes) => {
-                let message = Command::check(bytes).expect("shards send valid commands");
-                if !shard.receive_relayed(self, from.node, &message)
-                    && let Some(reply) = shard.receive_read_index_from(self, from.node, &message)
-                {
-                    self.send_query(from, &reply);
+                let command = Command::check(bytes).expect("shards send valid commands");
+                match Message::decode(&command).expect("it was sent as a message") {
+                    Message::ReadIndexQuery(query) => {
+                        let reply = shard.answer_read_index(self, from.node, query);
+                        self.send_query(from, &reply);
+                    }
+                    Message::ReadIndexReply(reply) => shard.receive_read_index(reply),
+                    Message::Relay(bytes) => shard.receive_relay(self, from.node, bytes),
+                    Message::Eviction(bytes) => shard.receive_eviction(self.clock, bytes),
+                    other @ (Message::Leaders { .. }
+                    | Message::HostQuery { .. }
+                    | Message::Feed(_)
+                    | Message::Abridged) => {
+                        panic!("only a host or a client sends {other:?}")
+                    }
                 }
             }
         }
