@@ -166,7 +166,7 @@ pub struct Report {
 pub enum Mode {
     /// A consistent core drives failover and membership changes.
     Core,
-    /// No core: the leader of a group is fixed, and an incarnation of it that lost its memory never serves.
+    /// No core, as in the in-process cluster: the members and the leader of a group are fixed, and no node restarts.
     Static,
 }
 
@@ -252,8 +252,6 @@ struct Sim {
     /// Half-open ranges of entries whose effects some replica does not know.
     copied: FlatSet<(GroupId, LogIndex, LogIndex)>,
     messages: workloads::messages::Ledger,
-    /// Nodes that lost their memory: no more than every group tolerates.
-    amnesiacs: FlatSet<NodeId>,
     /// The replica that was corrupted last.
     damaged: Option<(NodeId, GroupId)>,
     deviant: Deviant,
@@ -436,7 +434,6 @@ impl Sim {
             resumed_through: FlatMap::new(),
             copied: FlatSet::new(),
             messages: Default::default(),
-            amnesiacs: FlatSet::new(),
             damaged: None,
             deviant: Deviant::new(&plan, seed),
             is_healed: false,

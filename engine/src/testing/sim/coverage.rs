@@ -10,8 +10,7 @@ use crate::group::output::{Event as Notice, Refusal};
 /// Returns the coverage points that a large enough set of seeds must reach together in this mode.
 pub fn sometimes(mode: Mode) -> Vec<&'static str> {
     let with_core = SOMETIMES_WITH_CORE.iter().filter(|_| mode == Mode::Core);
-    let without = SOMETIMES_WITHOUT_CORE.iter().filter(|_| mode == Mode::Static);
-    SOMETIMES.iter().chain(with_core).chain(without).copied().collect()
+    SOMETIMES.iter().chain(with_core).copied().collect()
 }
 
 /// Returns the coverage points that a large enough set of [swarm seeds](super::SWARM_SEEDS) must reach together: those
@@ -76,7 +75,7 @@ const OF_WORKLOADS: &[&[&str]] = &[
     &workers::SOMETIMES,
 ];
 
-const SOMETIMES_WITH_CORE: [&str; 23] = [
+const SOMETIMES_WITH_CORE: [&str; 26] = [
     "a byte flipped",
     "a cache answered a read",
     "a database had what the cluster has lost",
@@ -86,6 +85,9 @@ const SOMETIMES_WITH_CORE: [&str; 23] = [
     "a leader asked for a new epoch",
     "a leader asked to count a learner",
     "a leader was deposed",
+    "a follower restarted without memory",
+    "a leader restarted without memory",
+    "a learner copied a group",
     "a loss was accepted without survivors",
     "a loss was accepted with survivors",
     "a member was dropped",
@@ -102,15 +104,10 @@ const SOMETIMES_WITH_CORE: [&str; 23] = [
     "the core had no answer",
 ];
 
-const SOMETIMES_WITHOUT_CORE: [&str; 1] = ["a request found the group unavailable"];
-
-const SOMETIMES: [&str; 17] = [
+const SOMETIMES: [&str; 14] = [
     "a follower answered a read",
     "a lease, a repeated request or one that waits was asked for",
     "a database has decided on a write",
-    "a follower restarted without memory",
-    "a leader restarted without memory",
-    "a learner copied a group",
     "a message was lost",
     "a node paused for longer than a lease",
     "a read waited for its lease in vain",
@@ -129,10 +126,10 @@ impl Sim {
         match refusal {
             Refusal::NoQuorum { .. } => self.note("a request found no quorum"),
             Refusal::NoLease { .. } => self.note("a read waited for its lease in vain"),
-            Refusal::Unavailable { .. } => self.note("a request found the group unavailable"),
             Refusal::Overload { .. } => self.note("a request found the log, the group or the waiting list full"),
             Refusal::OutOfMemory { .. } => self.note("a request found the memory full"),
             Refusal::NotLeader { .. }
+            | Refusal::Unavailable { .. }
             | Refusal::NotHere { .. }
             | Refusal::Diverged { .. }
             | Refusal::NoMachine
@@ -165,9 +162,7 @@ impl Sim {
 
     pub(super) fn note(&mut self, what: &'static str) {
         if self.report.sometimes.insert(what) {
-            let mut lists = [&SOMETIMES[..], &SOMETIMES_WITH_CORE, &SOMETIMES_WITHOUT_CORE]
-                .into_iter()
-                .chain(OF_WORKLOADS.iter().copied());
+            let mut lists = [&SOMETIMES[..], &SOMETIMES_WITH_CORE].into_iter().chain(OF_WORKLOADS.iter().copied());
             assert!(lists.any(|list| list.contains(&what)), "{what} is not listed");
         }
     }

@@ -264,13 +264,9 @@ impl Sim {
     }
 
     pub(super) fn crash(&mut self, id: NodeId, length: u64) {
-        let bearable = usize::from(self.plan.nodes) - self.plan.write_quorum;
-        let is_bearable = match &self.core {
-            Some(core) => core.can_lose(id, |node| self.nodes[&node].shard.is_some()),
-            None => self.amnesiacs.contains(&id) || self.amnesiacs.len() < bearable,
-        };
+        let is_bearable =
+            self.core.as_ref().is_some_and(|core| core.can_lose(id, |node| self.nodes[&node].shard.is_some()));
         if self.nodes[&id].shard.is_some() && is_bearable && !self.is_repair_pending() {
-            self.amnesiacs.insert(id);
             self.nodes.entry(id).and_modify(|node| node.wal = None);
             self.end(id, length);
         }
@@ -279,10 +275,8 @@ impl Sim {
     /// Kills the process of a running node, and schedules a restart.
     pub(super) fn end(&mut self, id: NodeId, length: u64) {
         self.keep_wal(id, true);
-        let leads = self.groups().any(|group| match &self.core {
-            Some(core) => core.active(group).is_some_and(|config| config.leader == id),
-            None => self.placement.leader_of(group) == id,
-        });
+        let leads =
+            self.groups().filter_map(|group| self.core.as_ref()?.active(group)).any(|config| config.leader == id);
         self.note(if leads { "a leader restarted without memory" } else { "a follower restarted without memory" });
         // If the host fails along with the process, the core gets no notification.
         let run = ReplicaId { node: id, incarnation: self.nodes[&id].incarnation };
@@ -290,8 +284,7 @@ impl Sim {
             // A drill kills only the process.
             let is_noticed = self.plan.topology == Some(Accuracy::Exact) || self.rng.bool();
             self.end_host(run, is_noticed);
-        } else if self.core.is_some()
-            && self.rng.bool()
+        } else if self.rng.bool()
             && let Some(at) = self.core_delay(id)
         {
             self.schedule(at, Event::Gone(run));

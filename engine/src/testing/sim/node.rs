@@ -40,6 +40,8 @@ use crate::storage::wal::Batch;
 use crate::util::flat::FlatMap;
 use crate::util::sync::lines::leased::LeasedReader;
 
+/// The incarnation of every node of a cluster without a core.
+const ONLY_INCARNATION: Incarnation = Incarnation(1);
 /// With slices this short, every entry that can be applied in slices is.
 const SHORT_SLICE_LOG2_MAX: u32 = 2;
 
@@ -401,7 +403,7 @@ impl Sim {
         if self.plan.has(Feature::Consensus) {
             return self.start_host(id, number);
         }
-        let alone = ReplicaId { node: id, incarnation: Incarnation(number) };
+        let alone = ReplicaId { node: id, incarnation: ONLY_INCARNATION };
         let resumed = self.register_saved(id, number);
         let me = resumed.or_else(|| self.register(id, number)).unwrap_or(alone);
         self.start_shard(me, number);
@@ -413,7 +415,11 @@ impl Sim {
         self.trace(3, u64::from(id.0), me.incarnation.0);
         let slots = self.placement.slots();
         let groups = self.partitions().map(|group| match &self.core {
-            None => self.placement.group(group),
+            None => {
+                let mut config = self.placement.group(group);
+                config.members.iter_mut().for_each(|member| member.incarnation = Some(ONLY_INCARNATION));
+                config
+            }
             Some(_) => GroupConfig::undecided(group, slots.slots_of(group)),
         });
         let settings = self.plan.settings();

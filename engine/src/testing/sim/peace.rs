@@ -7,7 +7,6 @@ use super::plan::MS;
 use super::swarm::Feature;
 use super::{HEALED_NS, LossGen, Report, SEARCH_STEPS_MAX, Sim, WALK_STEPS_MAX, scale};
 use crate::base::ids::{GroupId, NodeId};
-use crate::base::slots::slot_of;
 use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::group::{self, Level};
@@ -35,7 +34,7 @@ impl Sim {
         self.clients.push(Client::new(number, &self.plan, rng));
     }
 
-    /// Whether all groups that can serve do, and all replicas have applied everything.
+    /// Whether all groups serve, and all replicas have applied everything.
     pub(super) fn is_settled(&mut self) -> bool {
         if self.clients.iter().any(|client| !client.is_idle())
             || !self.pipelines.is_idle()
@@ -67,7 +66,7 @@ impl Sim {
         for (id, node) in &self.nodes {
             let Some(engine) = node.engine() else { continue };
             for status in engine.status() {
-                if self.is_orphan(status.group) || !self.is_holder(*id, status.group) {
+                if !self.is_holder(*id, status.group) {
                     continue;
                 }
                 if let group::GroupState::Diverged { .. } = status.state {
@@ -108,11 +107,6 @@ impl Sim {
         scale(HEALED_NS, 1_000_000, 1_000_000 + rate) - HEALED_NS
     }
 
-    /// Whether a group has lost the only leader that it can have.
-    pub(super) fn is_orphan(&self, group: GroupId) -> bool {
-        self.core.is_none() && self.amnesiacs.contains(&self.placement.leader_of(group))
-    }
-
     pub(super) fn leader_of(&self, group: GroupId) -> NodeId {
         let assigned = self.core.as_ref().and_then(|core| core.active(group)).map(|config| config.leader);
         assigned.unwrap_or_else(|| self.placement.leader_of(group))
@@ -129,8 +123,7 @@ impl Sim {
         let last = self.last_keys.iter().map(|(_, key)| (key.clone(), true));
         let is_read = |key: &&String| !key.starts_with("last") && !key.starts_with("flip");
         let read = self.histories.keys().filter(is_read).map(|key| (key.clone(), false));
-        let is_served = |key: &str| !self.is_orphan(self.placement.slots().group_of(slot_of(key.as_bytes())));
-        let errand = last.chain(read).filter(|(key, _)| is_served(key)).nth(self.errands_done);
+        let errand = last.chain(read).nth(self.errands_done);
         let Some((key, is_write)) = errand else { return true };
         self.moment += 1;
         let reader = self.clients.len() - 1;

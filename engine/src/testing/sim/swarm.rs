@@ -60,7 +60,7 @@ macro_rules! features {
 features! {
     /// No consistent core, and no shard between a client and the engine.
     FixedLeaders "fixed leaders" Percent(0), needs [Sparse], excludes [Forwarding, LazyFollowers, Upgrade, Joins,
-        Losses, LeaseRaces];
+        Crashes, Losses, LeaseRaces];
     Strings "strings" Percent(88);
     /// A long run of only the common workloads and faults.
     Sparse "sparse" Percent(12), needs [Strings], excludes [Quorums, Transactions, Events, Machines, Versions,

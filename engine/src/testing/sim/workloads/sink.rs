@@ -233,7 +233,7 @@ impl Sim {
     /// Whether the leader of every group considers the database up to date.
     pub(in crate::testing::sim) fn is_written(&self) -> bool {
         let Some(outlet) = &self.outlet else { return true };
-        self.groups().filter(|group| !self.is_orphan(*group)).all(|group| {
+        self.groups().all(|group| {
             let leader = self.leader_of(group);
             let through = outlet.sinks.get(&leader).and_then(|(_, sink)| sink.through(group));
             let applied = self.nodes[&leader].engine().and_then(|engine| engine.applied(group));
@@ -248,7 +248,7 @@ impl Sim {
     /// If they differ.
     pub(in crate::testing::sim) fn check_database(&self) {
         let Some(outlet) = &self.outlet else { return };
-        for group in self.groups().filter(|group| !self.is_orphan(*group)) {
+        for group in self.groups() {
             let engine = self.nodes[&self.leader_of(group)].engine().expect("all nodes are up");
             let slots = engine.slots(group).expect("it leads the group");
             let mut names = Vec::new();

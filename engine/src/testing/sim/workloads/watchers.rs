@@ -135,7 +135,7 @@ impl Sim {
     pub(in crate::testing::sim) fn check_watchers(&mut self) {
         for mut watcher in core::mem::take(&mut self.watchers) {
             let group = watcher.group;
-            if self.is_orphan(group) || self.groups().all(|live| live != group) {
+            if self.groups().all(|live| live != group) {
                 continue;
             }
             let engine = self.nodes[&self.leader_of(group)].engine().expect("all nodes are up");
