@@ -40,6 +40,8 @@ use crate::storage::wal::Batch;
 use crate::util::flat::FlatMap;
 use crate::util::sync::lines::leased::LeasedReader;
 
+/// The incarnation of every node of a cluster without a core.
+const ONLY_INCARNATION: Incarnation = Incarnation(1);
 /// With slices this short, every entry that can be applied in slices is.
 const SHORT_SLICE_LOG2_MAX: u32 = 2;
 
@@ -152,9 +154,8 @@ impl Sim {
         let mut rng = self.rng.fork();
         self.spread_machine_version(id);
         self.announce_long_turns(id);
-        let has_receipts = self.upgrade.first_version() >= FeatureVersion::V4
-            && self.core.as_ref().is_none_or(|core| !core.has_any_loss());
-        let outage_min = self.plan.outage_min().filter(|_| has_receipts);
+        let has_receipts = self.core.as_ref().is_none_or(|core| !core.has_any_loss());
+        let outage_min = has_receipts.then(|| self.plan.outage_min());
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
         if node.turn_at != Some(self.now) {
             return;
@@ -402,7 +403,7 @@ impl Sim {
         if self.plan.has(Feature::Consensus) {
             return self.start_host(id, number);
         }
-        let alone = ReplicaId { node: id, incarnation: Incarnation(number) };
+        let alone = ReplicaId { node: id, incarnation: ONLY_INCARNATION };
         let resumed = self.register_saved(id, number);
         let me = resumed.or_else(|| self.register(id, number)).unwrap_or(alone);
         self.start_shard(me, number);
@@ -414,7 +415,11 @@ impl Sim {
         self.trace(3, u64::from(id.0), me.incarnation.0);
         let slots = self.placement.slots();
         let groups = self.partitions().map(|group| match &self.core {
-            None => self.placement.group(group),
+            None => {
+                let mut config = self.placement.group(group);
+                config.members.iter_mut().for_each(|member| member.incarnation = Some(ONLY_INCARNATION));
+                config
+            }
             Some(_) => GroupConfig::undecided(group, slots.slots_of(group)),
         });
         let settings = self.plan.settings();
@@ -446,8 +451,6 @@ impl Sim {
             &mut shard,
             self.read_through.as_ref().map(super::workloads::read_through::Workload::keys),
         );
-        shard.relay_changes();
-        shard.relay_messages();
         if self.plan.has(Feature::Relays) {
             shard.follow_changes(true);
             shard.follow_messages(Instant(0), true);
@@ -707,7 +710,9 @@ impl Performer<'_> {
                 });
             }
             Output::Ask { group, ask } => self.sent.push(Sent::Ask { from: self.from, group, ask }),
-            Output::Publish { channel, message } => self.connections.subscriber.record_broadcast(channel, message),
+            Output::Publish { channel, .. } => {
+                assert_ne!(channel, b"counted", "only this node has the message of a script");
+            }
             Output::Notify(notice) => self.notices.push(notice),
         }
     }

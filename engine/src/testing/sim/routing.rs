@@ -10,7 +10,6 @@ use super::workloads::pipelines::CHAIN_REFUSED;
 use super::workloads::pipelines::failovers::{ANSWERED_BY_RECEIPT, RESENT};
 use super::workloads::versions::Asked;
 use super::workloads::workers::FIRST_WORKER;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
@@ -18,7 +17,7 @@ use crate::group::Level;
 use crate::group::output::{Output, Token};
 use crate::machine::collections;
 use crate::machine::command::Command;
-use crate::shard::router::{Effect, ReadQueue, Retry, Session, StoredTask, Task};
+use crate::shard::router::{Effect, Message, ReadQueue, Retry, Session, StoredTask, Task};
 use crate::shard::{
     Arrival, BrokenChains, Chain, Changed, Failed, Host, Order, Position, Published, Response, Shard, Source, versions,
 };
@@ -171,11 +170,21 @@ impl Performer<'_> {
                 }
             }
             Frame::Message(bytes) => {
-                let message = Command::check(bytes).expect("shards send valid commands");
-                if !shard.receive_relayed(self, from.node, &message)
-                    && let Some(reply) = shard.receive_read_index_from(self, from.node, &message)
-                {
-                    self.send_query(from, &reply);
+                let command = Command::check(bytes).expect("shards send valid commands");
+                match Message::decode(&command).expect("it was sent as a message") {
+                    Message::ReadIndexQuery(query) => {
+                        let reply = shard.answer_read_index(self, from.node, query);
+                        self.send_query(from, &reply);
+                    }
+                    Message::ReadIndexReply(reply) => shard.receive_read_index(reply),
+                    Message::Relay(bytes) => shard.receive_relay(self, from.node, bytes),
+                    Message::Eviction(bytes) => shard.receive_eviction(self.clock, bytes),
+                    other @ (Message::Leaders { .. }
+                    | Message::HostQuery { .. }
+                    | Message::Feed(_)
+                    | Message::Abridged) => {
+                        panic!("only a host or a client sends {other:?}")
+                    }
                 }
             }
         }
@@ -317,10 +326,6 @@ impl Host<Origin> for Performer<'_> {
         self.now
     }
 
-    fn feature_version(&self) -> FeatureVersion {
-        self.feature_version
-    }
-
     fn answer_bytes_max(&self) -> usize {
         usize::MAX
     }
@@ -338,7 +343,6 @@ impl Host<Origin> for Performer<'_> {
     }
 
     fn forward_chained(&mut self, to: ReplicaId, token: Token, task: &Task<'_>, chain: Chain) -> bool {
-        let chain = if self.feature_version >= FeatureVersion::V6 { chain } else { Chain::NONE };
         self.send_frame(to, Frame::Request(token, StoredTask::of(&Task { hops: task.hops + 1, ..*task }), chain));
         true
     }
@@ -462,10 +466,8 @@ impl Carried {
 
 impl Sim {
     pub(super) fn arrive_frame(&mut self, Carried { from, to, connection, frame }: Carried) {
-        match &frame {
-            Frame::Request(_, stored, _) => self.upgrade.check_understood(stored.task().bytes),
-            Frame::Message(bytes) => self.upgrade.check_understood(bytes),
-            Frame::Reply(..) => {}
+        if let Frame::Request(_, stored, _) = &frame {
+            self.upgrade.check_understood(stored.task().bytes);
         }
         if self.nodes[&to.node].incarnation == to.incarnation && self.links.delivers(from.node, to.node, connection) {
             self.deliver(to.node, Inbound::Frame(from, frame));
