@@ -1,11 +1,13 @@
 //! Random numbers from the operating system.
 
-use std::fs;
-use std::io::{self, Read as _};
+use std::io;
+
+use ring::rand::{self, SystemRandom};
 
 /// Returns a random 64-bit id.
 pub fn random_id() -> io::Result<u64> {
-    let mut bytes = [0; 8];
-    fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(u64::from_le_bytes(bytes))
+    let bytes = rand::generate(&SystemRandom::new());
+    Ok(u64::from_le_bytes(
+        bytes.map_err(|_| io::Error::other("the operating system gives no random numbers"))?.expose(),
+    ))
 }

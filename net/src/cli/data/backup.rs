@@ -83,7 +83,7 @@ fn create(dir: &Path, endpoint: &Door) -> Result<Catalog, Failure> {
     _ = rustix::process::nice(NICENESS);
     let (mut source, report) = Source::connect(endpoint)?;
     create_empty(dir).map_err(failed)?;
-    let id = random_id().context("cannot read /dev/urandom").map_err(failed)?;
+    let id = random_id().context("cannot draw an id").map_err(failed)?;
     let (mut catalog, bar) = (Catalog::new(dir, id, report.cluster, source.partitions()?), progress("backing up"));
     while let Some(slot) = catalog.next_slot() {
         bar.set_position(slot.0.into());

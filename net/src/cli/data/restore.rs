@@ -78,7 +78,7 @@ fn restore(catalog: &Catalog, facts: &Facts) -> anyhow::Result<u64> {
         ensure!(!path.exists(), "{} exists; restore into an empty node.data_dir", path.display());
     }
     let (run, stamp) =
-        (ReplicaId { node: facts.node, incarnation: Incarnation(0) }, random_id().context("cannot read /dev/urandom")?);
+        (ReplicaId { node: facts.node, incarnation: Incarnation(0) }, random_id().context("cannot draw an id")?);
     let unwritable = format!("cannot write to {}", dir.path().display());
     dir.clear().context(unwritable.clone())?;
     let (ends, keys) = write_logs(catalog, facts, (dir.path(), stamp)).inspect_err(|_| drop(dir.clear()))?;

@@ -46,7 +46,7 @@ pub(super) fn run(machines: &Machines, Arguments { dir, from, accept_loss }: &Ar
     let groups = salvage.into_groups();
     check(&groups, *accept_loss)?;
     create_empty(dir)?;
-    let id = random_id().context("cannot read /dev/urandom")?;
+    let id = random_id().context("cannot draw an id")?;
     let mut catalog = Catalog::new(dir, id, manifests[0].cluster.clone(), manifests[0].partitions);
     for group in groups {
         let slots = group.slots();
