@@ -3,7 +3,6 @@
 //! Each test needs the machine to itself. `.ci/run applications` runs them one at a time against the release build.
 
 mod failovers;
-mod forwarding;
 mod restarts;
 mod scripts;
 

@@ -21,7 +21,6 @@ pub(super) static NAMED: &[&Key] = &[
     &CLIENTS_ERROR_CODES,
     &CLIENTS_ID_RETENTION,
     &CLIENTS_ORDERED,
-    &CLIENTS_RESEND,
     &CLIENTS_SLOWLOG_AFTER,
     &CLUSTER_JOIN,
     &CLUSTER_SECRET,
@@ -129,13 +128,6 @@ pub(crate) static CLIENTS_ORDERED: Key = named(
     Kind::Flag,
     Fallback::Text("false"),
     "whether RESP connections start with CLIENT ORDERED ON, which runs pipelined commands one at a time",
-);
-
-pub(super) static CLIENTS_RESEND: Key = named(
-    ("clients", "resend"),
-    Kind::Flag,
-    Fallback::Text("true"),
-    "whether this node finishes, exactly once, the writes that a failed leader left unanswered; otherwise they get -UNKNOWN",
 );
 
 pub(super) static CLIENTS_SLOWLOG_AFTER: Key = named(

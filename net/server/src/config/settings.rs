@@ -237,10 +237,6 @@ impl Settings {
         if let Value::Size(bytes) = self.named(&registry::NODE_RESIDENT_MAX)? { Some(*bytes) } else { None }
     }
 
-    pub(crate) fn is_resending(&self) -> bool {
-        self.named(&registry::CLIENTS_RESEND) == Some(&Value::Flag(true))
-    }
-
     pub(crate) fn slowlog_after(&self) -> Duration {
         if let Some(Value::Span(span)) = self.named(&registry::CLIENTS_SLOWLOG_AFTER) { *span } else { Duration::MAX }
     }

@@ -125,7 +125,6 @@ impl Facts {
             .map_err(|error| FactsError::Engine { cpus: cpu_count, error })?
             .with_node_defaults();
         let engine = if settings.has_lazy_followers() { engine } else { engine.with_lazy_followers(Duration::ZERO) };
-        let engine = if settings.is_resending() { engine } else { engine.with_resending(false) };
         let engine = if settings.has_fixed_lease() { engine.with_adaptive_lease(false) } else { engine };
         let engine = engine.with_adaptive_copy_rate(!settings.is_explicit(KeyId::CopyRate));
         let node = settings.node().id;
