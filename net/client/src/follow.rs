@@ -1,4 +1,4 @@
-//! Follows a stream: each entry once and in order, across failovers. Needs a cluster at feature version 5.
+//! Follows a stream: each entry once and in order, across failovers.
 //!
 //! ```no_run
 //! use std::time::Duration;

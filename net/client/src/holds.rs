@@ -2,7 +2,7 @@
 //!
 //! The writes in flight of a slot form a [`Chain`], so the node refuses the later ones too. A refusal puts the slot on hold. Its
 //! refused and new writes wait until the backoff is over and none is in flight, and then go out in the order of submission, in a new
-//! chain. An older node ignores chains. A write that a later one may have overtaken there is not sent again.
+//! chain. A write that a later one may have overtaken, as one with an unknown outcome may, is not sent again.
 //!
 //! # Bounds
 //! Three numbers per slot, in pages that are mapped when they are first used. A hold ends with the deadlines of its slot's writes.
@@ -211,7 +211,7 @@ mod tests {
 
     /// Pipelines writes to two keys through a node that has room for a few in each step, and sometimes for none. Returns the
     /// writes in the order in which they took effect, and how many requests that took.
-    fn load(seed: u64, has_chains: bool) -> (Vec<(usize, u64)>, usize) {
+    fn load(seed: u64) -> (Vec<(usize, u64)>, usize) {
         let (mut random, mut window) = (fastrand::Rng::with_seed(seed), Window::new(256));
         let (mut now, mut keys, mut in_transit) = (Instant(1), BTreeMap::new(), VecDeque::<(u64, Chain)>::new());
         let (mut broken, mut effects, mut request_count) = (BrokenChains::default(), Vec::new(), 0);
@@ -226,7 +226,7 @@ mod tests {
             let mut room = random.usize(..8);
             for (number, chain) in in_transit.drain(..random.usize(..=in_transit.len())) {
                 request_count += 1;
-                if room == 0 || (has_chains && broken.contains(now, chain)) {
+                if room == 0 || broken.contains(now, chain) {
                     broken.insert(now, chain);
                     window.pause(number, now, |number, count| Backoff::default().pause(Duration::ZERO, number, count));
                 } else {
@@ -245,15 +245,10 @@ mod tests {
     #[test]
     fn an_overloaded_node_gets_every_write_in_order_and_not_much_more() {
         for seed in 0..20 {
-            let (effects, request_count) = load(seed, true);
+            let (effects, request_count) = load(seed);
             assert_eq!(effects.len(), LOADED, "seed {seed}");
             assert!((LOADED + 1..4 * LOADED).contains(&request_count), "seed {seed}: {request_count}");
         }
-    }
-
-    #[test]
-    fn a_node_that_ignores_chains_gets_fewer_writes_but_in_order() {
-        assert!((0..20).map(|seed| load(seed, false).0.len()).sum::<usize>() < 20 * LOADED);
     }
 
     #[test]

@@ -146,7 +146,8 @@ pub(crate) fn is_forgotten(error: &RequestError) -> bool {
     matches!(error, RequestError::Answer { text } if text.starts_with("FORGOTTEN") || text.starts_with("NOSESSION"))
 }
 
-/// Whether a node may have refused a write for its lane or position, because it has yet to learn of an upgrade. It has had no effect (P2).
+/// Whether a node may have refused a write for its lane or position, because it runs the previous release and has just started.
+/// The write has had no effect (P2).
 pub(crate) fn may_lack_lanes(error: &RequestError) -> bool {
     matches!(error, RequestError::Refused { code: RefusalCode::NotBuilt, .. })
 }

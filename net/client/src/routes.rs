@@ -118,7 +118,7 @@ impl Routes {
         }
     }
 
-    /// Takes the reply to a query. A node of feature version 1 answers with an error.
+    /// Takes the reply to a query.
     pub(super) fn record_map(&mut self, outcome: Outcome<'_>, cluster: &Cluster, endpoints: &Endpoints) {
         let Outcome::Done { answer, .. } = outcome else { return };
         if answer == Answer::Ok || self.is_disabled {

@@ -1,4 +1,4 @@
-//! An asynchronous client for Tokio. Needs the `tokio` feature, and a cluster at feature version 3.
+//! An asynchronous client for Tokio. Needs the `tokio` feature.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -20,8 +20,8 @@
 //!
 //! # Order
 //! A command is submitted when its future is first polled. Writes to one slot take effect in the order of submission, also when they
-//! are retried. A write that fails or times out does not stop later ones, and never takes effect after them. Below feature version 6,
-//! a write with an unknown outcome may. Reads and blocking commands have no order.
+//! are retried. A write that fails or times out does not stop later ones, and never takes effect after them.
+//! Reads and blocking commands have no order.
 //!
 //! # Cancellation
 //! Dropping a future stops its retries. A write that was already queued may still happen, at most once.
@@ -105,7 +105,7 @@ impl Client {
     /// Executes one command, and retries it within [`ClientOptions::request_timeout`] while that is safe.
     ///
     /// A write gets a request id, so it takes effect at most once however often it is sent. The cluster keeps its reply for two
-    /// timeouts, or from feature version 5 until a later write releases it. Keyless, lease and versioned writes cannot have one.
+    /// timeouts, or until a later write releases it. Keyless, lease and versioned writes cannot have one.
     ///
     /// # Errors
     /// See [`RequestError`]. A write has happened after `Executed`, and may have after `Unknown`.
@@ -137,7 +137,7 @@ impl Client {
     }
 
     /// As [`Client::acquire_lease`], for a lease that only shows that its holder is alive. `name` must have a hash tag. The lease
-    /// protects no key, so do not pass its token to [`Client::fenced`]. Needs feature version 5.
+    /// protects no key, so do not pass its token to [`Client::fenced`].
     ///
     /// # Errors
     /// As [`Client::acquire_lease`].

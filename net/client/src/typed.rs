@@ -28,7 +28,7 @@ macro_rules! typed_methods {
             }
 
             /// As `query`, with a cursor for each output stream, in the order of their declaration. Following it gives exactly the
-            /// events that the reply does not reflect. Needs feature version 6.
+            /// events that the reply does not reflect.
             pub $($async)? fn query_with_cursors(
                 &$($mut)? self,
                 key: &[u8],

@@ -24,7 +24,7 @@
 //!
 //! A client may put the writes that it has in flight to one slot in a *chain*: their epoch is 2^61 plus the same random number of 24
 //! bits, which is not 0. After one is refused with `Overload`, `NotLeader` or `Stopping`, the rest are refused with `Overload`, so the
-//! client can send them all again in order, in a new chain. Older nodes ignore the epoch of a client's write.
+//! client can send them all again in order, in a new chain.
 //!
 //! # Bounds
 //! [`BodyLimits`] bounds the kinds that carry user data, and constants bound the rest. An oversized frame is rejected

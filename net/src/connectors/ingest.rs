@@ -141,7 +141,7 @@ pub(crate) fn run_with(
     let (events, received) = mpsc::sync_channel(2 * usize::from(AHEAD_MAX));
     let cluster = client.cluster().map_or_else(String::new, |cluster| cluster.name.clone());
     let mut marks = Marks::new(&mut client, is_over, tuning.retry_for, notify);
-    let has_floors = matches!(source, Source::Kafka(_)) && marks.check_floors()?;
+    let has_floors = matches!(source, Source::Kafka(_));
     let input = match (source, plan.source.as_ref().zip(plan.sequence.as_ref())) {
         (Source::Other(Origin::Lines), Some((name, field))) => {
             Some(Input::load(InputMarks::of(name), field, &mut marks)?)

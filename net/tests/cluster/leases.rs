@@ -469,7 +469,7 @@ fn a_transition_without_a_time_gets_that_of_its_first_attempt(cluster: &Cluster)
     let now = || std::time::UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs().cast_signed();
     let (before, first, after) = (now(), resp.ask(&["SM.APPLY", "m", "tick", "ID", &id]), now());
     assert_eq!(cluster.connect(3).ask(&["SM.APPLY", "m", "tick", "ID", &id]), first);
-    // This is the command that a node sends before the upgrade.
+    // A request digest ignores the time.
     assert_eq!(resp.ask(&["SM.APPLY", "m", "tick", "AT", "0", "ID", &id]), first);
     let Reply::Array(steps) = resp.ask(&["SM.HISTORY", "m"]) else { panic!("no steps") };
     let (1, Reply::Int(at_ns)) = (steps.len(), field(&steps[0], "at_ns")) else { panic!("{steps:?}") };

@@ -152,7 +152,6 @@ fn a_node_that_is_starting_gives_no_permanent_error() {
         "ACL DRYRUN u GET a",
         "ACL GETUSER u",
         "ACL USERS",
-        "NODE.STOP CHECK",
     ];
     for line in lines.into_iter().chain(["PARTITION SPLIT 2", "PARTITION MERGE 2 4", "PARTITION MOVE 2 AUTO"]) {
         let reply = send(line);

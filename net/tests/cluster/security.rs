@@ -404,13 +404,12 @@ mod upgrade {
         for id in 1..=3 {
             let node = cluster.node_mut(id);
             (node.binary, node.environment) =
-                (Some(std::env::var_os("QUORATE_RELEASED").unwrap().into()), settings(id, true));
+                (Some(std::env::var_os("QUORATE_SIXTH_RELEASE").unwrap().into()), settings(id, true));
             node.start();
             node.binary = None;
         }
         (1..=3).for_each(|id| wait_until_ready(&cluster, id));
         let refused = (tls_with_secret(&authority, 3, None, true), "wrong or missing cluster.secret");
         switch_over(&mut cluster, settings, vec![refused]);
-        wait_for_log(&cluster, 2, "cluster.secret is not checked for a node that runs an older release");
     }
 }

@@ -150,7 +150,7 @@ fn a_new_cluster_waits_for_all_its_nodes_and_explains_why() {
         assert!(reply.error().starts_with("UNAVAILABLE node 1 has not been registered"), "{line}: {reply:?}");
         assert!(reply.error().contains("see `quorate status`"), "{reply:?}");
     }
-    // The feature version is unknown yet, so these must not ask for an upgrade.
+
     for line in ["QUORUM.SET k v", "QUORUM CONFIG", "VV.DELTA k 1", "VV SYNC", "EVENT.PENDING s"] {
         assert!(ask(&mut resp, line).is_error("UNAVAILABLE"), "{line}");
     }

@@ -8,7 +8,7 @@
 //! A session's age is measured on the client's monotonic clock, from just before it was requested.
 //!
 //! # Bounds
-//! One session per group used. If the cluster has lanes, a write releases the reply to the one before it in its slot. Other
+//! One session per group used. A write releases the reply to the one before it in its slot. Other
 //! replies stay in the cluster's memory until their session ends.
 
 use std::collections::BTreeMap;
@@ -48,11 +48,11 @@ struct Session {
 
 impl Client {
     /// Executes a write at most once, retrying until [`request_timeout`](crate::ClientOptions::request_timeout) while a
-    /// connection, a leader or a quorum is missing. From feature version 6, a write whose outcome stays unknown cannot take effect after
+    /// connection, a leader or a quorum is missing. A write whose outcome stays unknown cannot take effect after
     /// a later one that this method sends to its slot.
     ///
-    /// Cost: a few more bytes on the wire and in the log, and cluster memory for up to ten minutes. From feature
-    /// version 5, the next write to the same slot frees that.
+    /// Cost: a few more bytes on the wire and in the log, and cluster memory for up to ten minutes.
+    /// The next write to the same slot frees that.
     ///
     /// # Errors
     /// As [`Client::execute`]. Reads, keyless commands and lease commands are rejected without being sent.
@@ -63,10 +63,9 @@ impl Client {
         let mut bytes = Vec::new();
         command.encode_into(&mut bytes);
         let deadline = now().saturating_add(self.polling().request_timeout());
-        let mut wants_lane = true;
+        let mut has_lane = true;
         loop {
             let (group, session) = self.current_session(command.routing_key(), deadline)?;
-            let has_lane = wants_lane && lane::is_offered(&session);
             self.sessions.count += 1;
             let id = if has_lane {
                 let name = [&session[..], &self.sessions.secret.hash_one(self.sessions.lane).to_le_bytes()].concat();
@@ -80,13 +79,13 @@ impl Client {
                 after: 0,
                 deadline: session_time(&session)?.after(SESSION_NS),
             };
-            let position = (has_lane && lane::offers_order(&session)).then_some(position);
+            let position = has_lane.then_some(position);
             let envelope = encode_envelope(Carried { fence: None, request: Some(&id) }, position, &bytes);
             let result = self.repeat(Command::decode(&envelope).expect("encoded just now"), deadline);
             self.sessions.lane += u64::from(result.is_err());
             match result {
                 Err(error) if is_forgotten(&error) && now() < deadline => drop(self.sessions.open.remove(&group)),
-                Err(error) if has_lane && may_lack_lanes(&error) && now() < deadline => wants_lane = false,
+                Err(error) if has_lane && may_lack_lanes(&error) && now() < deadline => has_lane = false,
                 ended => return ended,
             }
         }

@@ -5,7 +5,7 @@ use quorate_engine::quorum::{Advice, ConfigStatus, QuorumConfig, ReadOptions, Re
 
 use super::{Client, RequestError};
 
-/// Requests with their own read or write quorum. They need feature version 2.
+/// Requests with their own read or write quorum.
 ///
 /// ```no_run
 /// use quorate_client::{ClientOptions, blocking::Client};

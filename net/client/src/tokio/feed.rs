@@ -85,8 +85,6 @@ fn is_outage(error: &RequestError) -> bool {
     match error {
         RequestError::Refused { code, .. } => is_transient(*code),
         RequestError::Unknown(_) => true,
-        // Earlier releases send these as answers.
-        RequestError::Answer { text } => text.starts_with("UNAVAILABLE") || text.starts_with("LOADING"),
         _ => false,
     }
 }

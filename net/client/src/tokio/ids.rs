@@ -3,7 +3,7 @@
 //! Both have a deadline on their group's clock, after which the cluster refuses them. So their records need not be kept for long, and
 //! yet an attempt that a stalled node passes on much later has no effect.
 //!
-//! If the cluster has lanes, each write takes a free one, and so releases the last reply of that lane in its slot. A write that
+//! Each write takes a free lane, and so releases the last reply of that lane in its slot. A write that
 //! fails or is cancelled does not return its lane, whose records then expire.
 //!
 //! # Bounds
@@ -49,14 +49,12 @@ struct Partition {
     deadline: LogTime,
 }
 
-/// A reading of a partition's clock, and what the cluster offered with it.
+/// A reading of a partition's clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
     pub(super) time: LogTime,
     /// A local time before it was read.
     pub(super) at: Instant,
-    pub(super) has_lanes: bool,
-    pub(super) has_order: bool,
 }
 
 #[derive(Debug)]
@@ -80,8 +78,7 @@ impl RequestIds {
 
     /// Takes the name of a session that was requested `at` this time.
     pub(super) fn record_session(&mut self, slot: Slot, at: Instant, name: &[u8]) -> Result<(), RequestError> {
-        let (has_lanes, has_order) = (lane::is_offered(name), lane::offers_order(name));
-        self.partition(slot).clock = Some(Clock { time: session_time(name)?, at, has_lanes, has_order });
+        self.partition(slot).clock = Some(Clock { time: session_time(name)?, at });
         Ok(())
     }
 
@@ -99,15 +96,16 @@ impl RequestIds {
     }
 
     /// Returns a new id that outlasts all attempts of a write, and its lane.
-    pub(super) fn next_id(&mut self, now: Instant, key: &[u8], clock: Clock) -> (Vec<u8>, Option<Lane>) {
-        let until = self.deadline(now, clock);
-        if clock.has_lanes {
-            let Lane { name, next } = self.free_lanes.pop().unwrap_or_else(|| self.new_lane());
-            return (lane::encode(&name, next, until), Some(Lane { name, next: next + 1 }));
-        }
-        let (name, mut id) = (self.new_lane().name, Vec::new());
+    pub(super) fn next_lane_id(&mut self, now: Instant, clock: Clock) -> (Vec<u8>, Lane) {
+        let Lane { name, next } = self.free_lanes.pop().unwrap_or_else(|| self.new_lane());
+        (lane::encode(&name, next, self.deadline(now, clock)), Lane { name, next: next + 1 })
+    }
+
+    /// Returns a new id without a lane, for a node that has refused one.
+    pub(super) fn next_id(&mut self, now: Instant, key: &[u8], clock: Clock) -> Vec<u8> {
+        let (name, until, mut id) = (self.new_lane().name, self.deadline(now, clock), Vec::new());
         ApplicationId::encode_into(key, &name, Contents::default(), Lifetime::Until(until), &mut id);
-        (id, None)
+        id
     }
 
     /// Takes back the lane of a write that has succeeded.

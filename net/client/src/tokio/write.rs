@@ -11,7 +11,7 @@ use quorate_engine::slots::slot_of;
 use quorate_engine::time::Instant;
 use quorate_engine::versions::Versions;
 
-use super::ids::{Clock, Lane, RequestIds};
+use super::ids::{Lane, RequestIds};
 use crate::blocking::{RequestError, Response, refused};
 use crate::retry::{Repeat, Retry, is_forgotten, is_transient, may_lack_lanes, session_name};
 use crate::wire::{Level, RefusalCode};
@@ -118,7 +118,7 @@ impl Write {
 
     /// Whether its next attempt has a position.
     pub(super) fn has_position(&self, now: Instant, ids: &RequestIds) -> bool {
-        self.may_have_position && ids.clock(now, self.slot).is_some_and(|clock| clock.has_order)
+        self.may_have_position && ids.clock(now, self.slot).is_some()
     }
 
     /// Whether an attempt may have taken effect.
@@ -143,9 +143,11 @@ impl Write {
     ) -> Result<Ticket, SubmitError> {
         let clock = ids.clock(now, self.slot);
         if let Some(clock) = clock.filter(|_| self.needs_id && self.id.is_none()) {
-            let clock = Clock { has_lanes: clock.has_lanes && self.may_have_lane, ..clock };
-            let (id, lane) = ids.next_id(now, self.inner().routing_key(), clock);
-            (self.id, self.lane) = (Some(id), lane);
+            if self.may_have_lane {
+                (self.id, self.lane) = Some(ids.next_lane_id(now, clock)).unzip();
+            } else {
+                self.id = Some(ids.next_id(now, self.inner().routing_key(), clock));
+            }
         }
         let clock = clock.filter(|_| self.has_position(now, ids));
         self.position = clock.map(|clock| ids.position(now, (self.slot, clock), numbers));

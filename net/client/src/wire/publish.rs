@@ -1,6 +1,6 @@
 //! Messages for subscribers at other nodes: at most once, outside the log.
 //!
-//! From feature version 4, the header's group field may name a node. The receiver then only passes the message to that node, with the
+//! The header's group field may name a node. The receiver then only passes the message to that node, with the
 //! field cleared.
 
 use quorate_engine::Unaligned;

@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-use quorate_engine::feature::FeatureVersion;
 use thiserror::Error;
 
 /// Why a request is not sent to any group. The text is the reply, without the leading `-`.
@@ -107,12 +106,12 @@ pub enum PlanError {
         /// What is wrong with them.
         fault: &'static str,
     },
-    /// An extension command before the upgrade is finalized.
+    /// A command that some node may lack, before the upgrade is finalized.
     #[error(
-        "ERR this command or transaction needs cluster feature version 2; upgrade every node, then run `quorate upgrade finalize`"
+        "ERR this command needs cluster feature version 7; upgrade every node, then run `quorate upgrade finalize`"
     )]
     NeedsUpgrade,
-    /// An extension command before the node knows whether the upgrade is finalized.
+    /// The node has not registered yet.
     #[error("UNAVAILABLE this node has not joined the cluster yet; retry, or see `quorate status`")]
     Starting,
     /// Not a version vector, or not a rule.
@@ -151,14 +150,6 @@ pub enum PlanError {
     /// N, R and W do not fit together.
     #[error(transparent)]
     Quorum(#[from] quorate_engine::quorum::QuorumError),
-    /// A command of feature version 3 or later before that upgrade is finalized.
-    #[error(
-        "ERR this command needs cluster feature version {required}; upgrade every node, then run `quorate upgrade finalize`"
-    )]
-    NeedsVersion {
-        /// The minimum version of the command.
-        required: FeatureVersion,
-    },
     /// This node has not cached the script.
     #[error("NOSCRIPT No matching script. Please use EVAL.")]
     NoScript,
@@ -207,21 +198,3 @@ impl fmt::Debug for RejectedWord {
 
 /// Bytes of a rejected word that are shown: no word of ours is longer.
 const REJECTED_BYTES_MAX: usize = 64;
-
-impl PlanError {
-    /// Checks that a cluster at `version` has extension commands.
-    #[doc(hidden)]
-    pub fn check_version(version: FeatureVersion, is_starting: bool) -> Result<(), Self> {
-        if version >= FeatureVersion::V2 { Ok(()) } else { Err(Self::below_version(FeatureVersion::V2, is_starting)) }
-    }
-
-    /// Returns the error for a command that needs a newer feature version than this node knows to be active.
-    #[doc(hidden)]
-    pub fn below_version(required: FeatureVersion, is_starting: bool) -> Self {
-        match required {
-            _ if is_starting => Self::Starting,
-            FeatureVersion::V2 => Self::NeedsUpgrade,
-            _ => Self::NeedsVersion { required },
-        }
-    }
-}

@@ -82,7 +82,7 @@ fn expire_conditions(request: &Request<'_>) -> Result<Flags, PlanError> {
 }
 
 pub(crate) fn count(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    match parts.checked_database()? {
+    match parts.database {
         Some(database) => request.one(database.count(), Shape::Sum, parts),
         None => request.every_group(Command::new(Op::Count, &[]), Shape::Sum, parts),
     }
@@ -93,7 +93,7 @@ pub(crate) fn random_key(request: &Request<'_>, parts: &mut Parts) -> Result<Pla
     let random = request.context.random;
     let slot = u16::try_from(random % u64::from(SLOT_COUNT)).expect("the remainder is below 16384");
     let number = i64::try_from(random / u64::from(SLOT_COUNT)).expect("64 bits less 14 fit 63");
-    if let Some(database) = parts.checked_database()? {
+    if let Some(database) = parts.database {
         return request.one(Command { number, ..Command::new(Op::RandomKey, database.prefix()) }, Shape::Reply, parts);
     }
     parts.push(Slot(slot), &Command { number, ..Command::new(Op::RandomKey, &[]) });
@@ -107,7 +107,7 @@ pub(crate) fn flush(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, Pl
         Some(word) if request.args.len() == 2 && matches!(word.as_bytes(), b"ASYNC" | b"SYNC") => {}
         Some(_) => return Err(PlanError::Syntax),
     }
-    let Some(current) = parts.checked_database()? else {
+    let Some(current) = parts.database else {
         return request.every_group(Command::new(Op::Flush, &[]), Shape::Done, parts);
     };
     for database in Database::all().filter(|it| *it == current || request.row.id == Some(CommandId::Flushall)) {

@@ -24,7 +24,6 @@ pub(crate) fn grant(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, Pl
     if options.is_session {
         check_session(command.key, &options)?;
         command.flags = GRANT_SESSION;
-        parts.check_allowed(&command)?;
     } else {
         check_resource(command.key)?;
     }

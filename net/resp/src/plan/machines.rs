@@ -95,8 +95,7 @@ pub(crate) fn apply(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, Pl
         parts.push_extension(&shared::apply_using(request.key(), &occurrence, definition, received_ns))?;
         return Ok(commit(Shape::Reply));
     }
-    let stamped = stamped(command, received_ns);
-    request.one(if has_time || !parts.allows(&stamped) { command } else { stamped }, Shape::Reply, parts)
+    request.one(if has_time { command } else { stamped(command, received_ns) }, Shape::Reply, parts)
 }
 
 pub(crate) fn delete(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {

@@ -57,7 +57,7 @@ pub struct Part<'a> {
 }
 
 impl Parts {
-    /// Creates parts that may hold the commands of this feature version. The default is version 1.
+    /// Creates parts that may hold the commands of this feature version.
     #[must_use]
     pub fn for_version(version: FeatureVersion) -> Self {
         Self { version, ..Self::default() }
@@ -179,9 +179,6 @@ impl Parts {
     /// Attaches an id of the application's own to a write to `key`.
     #[doc(hidden)]
     pub fn set_application_id(&mut self, key: &[u8], id: &[u8], contents: Contents) -> Result<(), PlanError> {
-        if self.version < FeatureVersion::V3 {
-            return Err(PlanError::below_version(FeatureVersion::V3, self.is_starting));
-        }
         let encoded = ApplicationId::encode(key, id, contents, self.id_retention.unwrap_or(ID_RETENTION_DEFAULT));
         self.request =
             encoded.ok_or(PlanError::Terms { fault: "an ID has 1 to 64 bytes; use a hash of a longer one" })?;
@@ -192,7 +189,7 @@ impl Parts {
         Ok(())
     }
 
-    /// Puts the name of the client's user into the planned command, if that takes one and the feature version allows.
+    /// Puts the name of the client's user into the planned command, if that takes one.
     #[doc(hidden)]
     pub fn attribute_to_user(&mut self) {
         if let Some(bytes) =
@@ -218,10 +215,10 @@ impl Parts {
         Command::decode(&self.bytes).ok().filter(|_| self.len() == 1)
     }
 
-    /// Returns the subscribers at the planning node, if every leader can be told about the client of a script.
+    /// Returns the subscribers at the planning node, or `None` outside a node.
     #[doc(hidden)]
     pub fn subscribers(&self) -> Option<&dyn Subscribers> {
-        self.scripting.subscribers.as_deref().filter(|_| self.version >= FeatureVersion::V4)
+        self.scripting.subscribers.as_deref()
     }
 
     /// Reserves the reply to a request with scripts for its user. `contents` name each script by its digest.
@@ -240,21 +237,6 @@ impl Parts {
 
     pub(super) fn set_queued(&mut self, replies: Arc<[QueuedReply]>) {
         self.queued = Some(replies);
-    }
-
-    /// Checks that every node understands extension commands.
-    #[doc(hidden)]
-    pub fn check_extensions(&self) -> Result<(), PlanError> {
-        PlanError::check_version(self.version, self.is_starting)
-    }
-
-    /// Returns the database, for a command that covers one or runs a script in it. Older leaders know no databases.
-    #[doc(hidden)]
-    pub fn checked_database(&self) -> Result<Option<Database>, PlanError> {
-        if self.database.is_some() && self.version < FeatureVersion::V4 {
-            return Err(PlanError::below_version(FeatureVersion::V4, self.is_starting));
-        }
-        Ok(self.database)
     }
 
     /// Appends an extension command. Planners add them only this way, so that the feature version is checked.
@@ -286,25 +268,21 @@ impl Parts {
         if command.is_together() { Ok(()) } else { Err(PlanError::CrossSlot) }
     }
 
-    /// Whether every node understands a command.
-    pub(super) fn allows(&self, command: &Command<'_>) -> bool {
-        !command.needs_upgrade(self.version)
-    }
-
+    /// Checks that every node understands a command.
     #[inline]
     pub(super) fn check_allowed(&self, command: &Command<'_>) -> Result<(), PlanError> {
-        if self.allows(command) {
+        if !command.needs_upgrade(self.version) {
             Ok(())
+        } else if self.is_starting {
+            Err(PlanError::Starting)
         } else {
-            Err(PlanError::below_version(command.min_version(), self.is_starting))
+            Err(PlanError::NeedsUpgrade)
         }
     }
 
-    /// Appends a floating-point increment, in decimal arithmetic if the feature version allows.
+    /// Appends a floating-point increment, in decimal arithmetic.
     pub(super) fn push_float(&mut self, increment: &Command<'_>) {
-        if self.push_extension(&decimal::exact(increment)).is_err() {
-            self.push(slot_of(increment.key), increment);
-        }
+        self.push(slot_of(increment.key), &decimal::exact(increment).command());
     }
 
     #[doc(hidden)]

@@ -14,7 +14,7 @@ use quorate_engine::slots::SlotMap;
 pub(crate) fn keys(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let filter = filter(request.arg(1), parts);
     let mut start = Vec::<u8>::new();
-    if let Some(database) = parts.checked_database()? {
+    if let Some(database) = parts.database {
         // A script or transaction lists only the keys that begin with this.
         start.extend(database.prefix().iter().chain(literal_start(request.arg(1))).take(START_BYTES_MAX));
     }
@@ -27,7 +27,7 @@ pub(crate) fn scan(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, Pla
     let options = Options::read(request, 2, Scanned::Keys)?;
     let filter = options.pattern.map_or(Filter::All, |pattern| filter(pattern, parts));
     let value = options.type_name.map_or(&b""[..], known_type);
-    if let Some(database) = parts.checked_database()? {
+    if let Some(database) = parts.database {
         let step = ScanCursor { slot: database.slot(), ..cursor }.step(options.count);
         let shape = Shape::Scan { next_group: Slot(0), filter };
         return request.one(Command { key: database.prefix(), value, ..step }, shape, parts);

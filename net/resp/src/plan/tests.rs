@@ -3,6 +3,8 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use quorate_engine::machine::command::{Flags as Options, items};
 
+use quorate_engine::machine::extension::decimal;
+
 use super::*;
 use crate::render::{Filter, TimeUnit};
 use crate::table::{self, CommandId, Flags, Group};
@@ -103,14 +105,18 @@ fn writes_of_one_key_are_planned() {
     check("INCRBY k -7", reply, Command { number: -7, ..key(Op::Increment) });
     check("DECRBY k 7", reply, Command { number: -7, ..key(Op::Increment) });
     check("DECRBY k -9223372036854775807", reply, Command { number: i64::MAX, ..key(Op::Increment) });
-    check("INCRBYFLOAT k 0.1", reply, value(Op::IncrementFloat, b"0.1"));
+    check("INCRBYFLOAT k 0.1", reply, decimal::exact(&value(Op::IncrementFloat, b"0.1")).command());
     check("PERSIST k", reply, key(Op::Persist));
     check("HSET k f v g w", reply, value(Op::HashSet, &packed(&["f", "v", "g", "w"])));
     let absent = Command { flags: Options::IF_ABSENT, ..key(Op::HashSet) };
     check("HSETNX k f v", reply, Command { value: &packed(&["f", "v"]), ..absent });
     check("HDEL k f g", reply, value(Op::HashDelete, &packed(&["f", "g"])));
     check("HINCRBY k f 3", reply, Command { number: 3, ..value(Op::HashIncrement, b"f") });
-    check("HINCRBYFLOAT k f 3.5", reply, value(Op::HashIncrementFloat, &packed(&["f", "3.5"])));
+    check(
+        "HINCRBYFLOAT k f 3.5",
+        reply,
+        decimal::exact(&value(Op::HashIncrementFloat, &packed(&["f", "3.5"]))).command(),
+    );
 }
 
 #[test]
@@ -550,12 +556,6 @@ proptest! {
 /// GETEX without an option is a read, whatever the table says of the command.
 fn is_plain_getex(id: CommandId, command: &Command<'_>) -> bool {
     id == CommandId::Getex && command.op == Op::Get
-}
-
-#[test]
-fn a_session_lease_is_refused_below_its_feature_version() {
-    let refusal = PlanError::below_version(quorate_engine::feature::FeatureVersion::V5, false);
-    assert_eq!(planned("LEASE.GRANT {k}:a me EX 1 SESSION").0.err(), Some(refusal.to_string()));
 }
 
 #[test]

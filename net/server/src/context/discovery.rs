@@ -4,8 +4,6 @@
 //! Every node serves every key, so it does no harm if they differ while a link is down. Some clients ask only once, and then follow
 //! `+switch-master`, which a node publishes when its answer changes.
 //!
-//! Below feature version 5 a node names itself while it serves, and publishes a switch to itself when another stops serving.
-//!
 //! # Threads
 //! The control thread writes, and the CPUs read.
 
@@ -36,7 +34,7 @@ pub(crate) struct Listener {
     pub(crate) port: u16,
     /// Whether its node passes `/servingz`.
     pub(crate) is_serving: bool,
-    /// Since when it serves, in Unix milliseconds, if it may be the master. Needs feature version 5.
+    /// Since when it serves, in Unix milliseconds, if it may be the master.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) since_ms: Option<u64>,
 }
@@ -72,8 +70,6 @@ struct State {
     listeners: Listeners,
     /// For how many reviews each other node has been silent.
     silences: FlatMap<NodeId, u32>,
-    /// A listener that has stopped serving, until this node can publish that.
-    lost: Option<Listener>,
     /// The address that clients were last sent to; at first this node's own.
     named: String,
     /// The latest message of `+switch-master`.
@@ -87,7 +83,7 @@ impl Discovery {
         let own = Listener { host: address.host(), port: address.port(), is_serving: false, since_ms: None };
         let named = own.words();
         let listeners = Listeners { own, has_served: false, others: FlatMap::new() };
-        let state = State { listeners, silences: FlatMap::new(), lost: None, named, switch: String::new() };
+        let state = State { listeners, silences: FlatMap::new(), named, switch: String::new() };
         Some(Self { name: settings.cluster().id.clone(), state: Mutex::new(state), switch_count: AtomicU64::new(0) })
     }
 
@@ -95,10 +91,7 @@ impl Discovery {
     pub(crate) fn record(&self, node: NodeId, listener: Listener) {
         let state = &mut *self.state.lock();
         state.silences.remove(&node);
-        let is_serving = listener.is_serving;
-        if let Some(before) = state.listeners.others.insert(node, listener).filter(|it| it.is_serving && !is_serving) {
-            state.lost = Some(before);
-        }
+        state.listeners.others.insert(node, listener);
     }
 
     /// Makes this node a candidate for master, unless it is one. It comes after the known ones, whatever their clocks say.
@@ -117,27 +110,20 @@ impl Discovery {
     /// `silence_max` intervals, does not serve.
     pub(crate) fn review(&self, is_serving: bool, silence_max: u32, contact: impl Fn(NodeId) -> Contact) -> Listener {
         let mut state = self.state.lock();
-        let State { listeners, silences, lost, named, switch } = &mut *state;
+        let State { listeners, silences, named, switch } = &mut *state;
         listeners.own.is_serving = is_serving;
         listeners.has_served |= is_serving;
         listeners.others.retain(|node, listener| {
             let (contact, silence) = (contact(*node), silences.entry(*node).or_default());
             *silence = silence.saturating_add(1);
             if contact != Contact::Connected || *silence > silence_max {
-                if listener.is_serving {
-                    *lost = Some(listener.clone());
-                }
                 listener.withdraw();
             }
             contact != Contact::Removed
         });
         silences.retain(|node, _| listeners.others.contains_key(node));
-        if is_serving {
-            let master = senior(listeners.others.values().chain([&listeners.own]).enumerate());
-            let (old, new) = match (master, lost.take()) {
-                (Some((_, master)), _) => (std::mem::replace(named, master.words()), master.words()),
-                (None, lost) => (lost.as_ref().unwrap_or(&listeners.own).words(), listeners.own.words()),
-            };
+        if is_serving && let Some((_, master)) = senior(listeners.others.values().chain([&listeners.own]).enumerate()) {
+            let (old, new) = (std::mem::replace(named, master.words()), master.words());
             if old != new {
                 *switch = format!("{} {old} {new}", self.name);
                 self.switch_count.fetch_add(1, Ordering::Relaxed);
@@ -177,13 +163,13 @@ mod tests {
         Discovery::new(&Config::from_text("a.toml", &text).build().unwrap()).unwrap()
     }
 
-    fn other(since_ms: Option<u64>) -> Listener {
-        Listener { host: "db2".to_owned(), port: 6380, is_serving: true, since_ms }
+    fn other(since_ms: u64) -> Listener {
+        Listener { host: "db2".to_owned(), port: 6380, is_serving: true, since_ms: Some(since_ms) }
     }
 
     fn beside_another() -> Discovery {
         let discovery = discovery("standalone = '127.0.0.1:6379'");
-        discovery.record(NodeId(2), other(None));
+        discovery.record(NodeId(2), other(100));
         discovery
     }
 
@@ -200,20 +186,21 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_node_causes_one_switch() {
+    fn a_silent_master_causes_one_switch() {
         let (discovery, mut seen) = (beside_another(), 0);
-        let switches = [(); 4].map(|()| {
+        discovery.stand(5);
+        let [_, later @ ..] = [(); 4].map(|()| {
             discovery.review(true, 2, |_| Contact::Connected);
             discovery.take_switch(&mut seen)
         });
-        assert_eq!(switches, [None, None, Some("shop db2 6380 127.0.0.1 6379".to_owned()), None]);
+        assert_eq!(later, [None, Some("shop db2 6380 127.0.0.1 6379".to_owned()), None]);
     }
 
     #[test]
     fn only_the_loss_of_the_longest_serving_node_changes_the_master() {
         let (discovery, mut seen) = (beside_another(), 0);
         let mut review = |since_ms, contact: Contact| {
-            discovery.record(NodeId(2), other(Some(since_ms)));
+            discovery.record(NodeId(2), other(since_ms));
             // This node's clock is behind.
             discovery.stand(5);
             discovery.review(true, 2, |_| contact);
@@ -229,10 +216,12 @@ mod tests {
     #[test]
     fn a_switch_waits_until_this_node_serves() {
         let (discovery, mut seen) = (beside_another(), 0);
-        discovery.review(false, 2, |_| Contact::Disconnected);
+        discovery.stand(5);
+        discovery.review(false, 2, |_| Contact::Connected);
         assert_eq!(discovery.take_switch(&mut seen), None);
-        discovery.review(true, 2, |_| Contact::Removed);
+        discovery.review(true, 2, |_| Contact::Connected);
         assert!(discovery.take_switch(&mut seen).is_some());
+        discovery.review(true, 2, |_| Contact::Removed);
         assert!(discovery.listeners().others.is_empty());
     }
 }

@@ -433,7 +433,7 @@ impl Exchange {
         *self.tolerance.lock() = Some(tolerance);
     }
 
-    /// Returns the failures that the cluster survives. Below feature version 3 only voters know.
+    /// Returns the failures that the cluster survives.
     pub(crate) fn tolerance(&self) -> Option<Tolerance> {
         if self.core().reaches_majority { self.tolerance.lock().clone() } else { Some(Tolerance::without_core()) }
     }

@@ -15,7 +15,6 @@ pub(super) mod view;
 mod watches;
 
 use quorate_client::wire::{self, About, FrameReader, Role, Stage};
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, GroupId, NodeId, ReplicaId};
 use quorate_engine::message::Message;
 use quorate_engine::partition::first_group;
@@ -219,8 +218,7 @@ impl Connections {
             return self.lanes.is_active()
                 && self.lanes.has_lane(conn, first_group(env.facts.placement.slots(), group));
         }
-        env.shared.feature_version() >= FeatureVersion::V6
-            && matches!(self.table.get(conn), Some(Conn::Native(native)) if native.peer().is_some())
+        matches!(self.table.get(conn), Some(Conn::Native(native)) if native.peer().is_some())
     }
 
     /// As [`Connections::try_send`], for such a frame.

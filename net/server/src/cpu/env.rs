@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, GroupId, ReplicaId};
 use quorate_engine::quorum::QuorumConfig;
 use quorate_engine::time::Instant;
@@ -120,18 +119,6 @@ impl Env {
     /// Checks that this node has registered, and so has resumed its groups and knows the current users.
     pub(super) fn check_started(&self) -> Result<(), PlanError> {
         self.own.map(drop).ok_or(PlanError::Starting)
-    }
-
-    /// Checks that every node understands extension commands.
-    pub(super) fn check_extensions(&self) -> Result<(), PlanError> {
-        PlanError::check_version(self.shared.feature_version(), self.own.is_none())
-    }
-
-    /// Checks that this node has registered, and that every node answers queries of the feed.
-    pub(super) fn check_feed(&self) -> Result<(), PlanError> {
-        self.check_started()?;
-        let is_served = self.shared.feature_version() >= FeatureVersion::V3;
-        if is_served { Ok(()) } else { Err(PlanError::below_version(FeatureVersion::V3, false)) }
     }
 
     /// Prepares `parts` for planning a request.

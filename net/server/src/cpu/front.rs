@@ -4,7 +4,6 @@ mod host;
 
 use quorate_client::wire::Publish;
 use quorate_engine::engine::Input;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::scheduler::{Backlog, Budget, Job};
 use quorate_engine::serving::{Changed, Host, Response};
@@ -119,7 +118,7 @@ impl Front {
 
     /// Has the first CPU send the latest flush and loads of scripts to a node that may have missed them.
     fn offer_scripts(&mut self, shard: &mut Shard, node: NodeId) {
-        if self.env.id.0 == 0 && self.env.shared.feature_version() >= FeatureVersion::V5 {
+        if self.env.id.0 == 0 {
             for (kind, query) in sources::offered(&self.env.shared.scripts) {
                 self.tell_node(shard, (node, GroupId(0)), (kind, query.as_slice()));
             }

@@ -16,7 +16,7 @@ use super::subscriptions::streams;
 /// The kinds of these queries between nodes. They are part of the protocol.
 pub(super) const CHANGES: u8 = 0;
 pub(super) const FEED: u8 = 2;
-/// One of those for a third node, from feature version 4: that node (2 bytes, little-endian), the kind, and the query.
+/// One of those for a third node: that node (2 bytes, little-endian), the kind, and the query.
 pub(super) const RELAYED: u8 = 3;
 
 /// A query about the log of one group.

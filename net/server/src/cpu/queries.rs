@@ -30,7 +30,7 @@ use crate::io::transport::ConnId;
 
 /// A kind of query between nodes, beside [`CHANGES`], [`FEED`] and [`GAP`]. It is part of the protocol.
 pub(super) const SUBSCRIPTIONS: u8 = 1;
-/// Another one: `SCRIPT KILL`. Needs feature version 4.
+/// Another one: `SCRIPT KILL`.
 pub(super) const KILL_SCRIPTS: u8 = 4;
 
 /// Has a CPU of this node answer a query.

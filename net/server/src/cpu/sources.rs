@@ -12,11 +12,11 @@ use super::connections::Connections;
 use super::frames;
 use crate::io::transport::ConnId;
 
-/// A kind of query between nodes: caches a source that the sender has compiled. Needs feature version 5.
+/// A kind of query between nodes: caches a source that the sender has compiled.
 pub(super) const LOAD_SCRIPT: u8 = 16;
-/// Another one: `SCRIPT FLUSH`, with its time in eight bytes. Needs feature version 5.
+/// Another one: `SCRIPT FLUSH`, with its time in eight bytes.
 pub(super) const FLUSH_SCRIPTS: u8 = 17;
-/// An earlier load that the receiver may have missed: its time, then the source. Needs feature version 5.
+/// An earlier load that the receiver may have missed: its time, then the source.
 pub(super) const PAST_LOAD: u8 = 18;
 /// The same for a flush.
 pub(super) const PAST_FLUSH: u8 = 19;

@@ -202,7 +202,7 @@ impl Hub {
         self.shared.exchange.request_feed(FeedRequest { start, options, block, reply });
         let batch = timeout(2 * self.request_timeout + BLOCK + TICK, batch).await.ok().and_then(Result::ok);
         let Batch { next: cursor, events, has_more } = batch.ok_or("the data thread did not reply in time")??;
-        let id = self.ids.borrow_mut().issue(&cursor, &cursor.to_string(), self.shared.feature_version());
+        let id = self.ids.borrow_mut().issue(&cursor, &cursor.to_string());
         Ok(Page { events: events.iter().map(Event::new).collect(), next: Mark { cursor, id }, has_more })
     }
 

@@ -9,7 +9,6 @@
 use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, RandomState};
 
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::feed::Cursor;
 
 /// Enough for the default of 64 partitions, however long their logs are.
@@ -48,9 +47,8 @@ impl Ids {
     }
 
     /// Returns the id of a cursor, whose `text` is given too.
-    pub(super) fn issue(&mut self, cursor: &Cursor, text: &str, version: FeatureVersion) -> String {
-        // A node of version 3 answers a name with 400, after which an `EventSource` never retries.
-        if text.len() <= CURSOR_BYTES_MAX || version < FeatureVersion::V4 {
+    pub(super) fn issue(&mut self, cursor: &Cursor, text: &str) -> String {
+        if text.len() <= CURSOR_BYTES_MAX {
             return text.to_owned();
         }
         let mut difference = cursor.difference_from(&self.base);
@@ -118,21 +116,13 @@ mod tests {
     }
 
     fn issue(ids: &mut Ids, cursor: &Cursor) -> Name {
-        Name::parse(ids.issue(cursor, &cursor.to_string(), FeatureVersion::V4).as_bytes()).unwrap()
+        Name::parse(ids.issue(cursor, &cursor.to_string()).as_bytes()).unwrap()
     }
 
     #[test]
     fn the_default_number_of_groups_needs_no_name() {
         let cursor = cursor(0..64, 64, 1 << 40);
-        assert_eq!(Ids::new().issue(&cursor, &cursor.to_string(), FeatureVersion::V4), cursor.to_string());
-    }
-
-    #[test]
-    fn no_name_is_issued_before_version_4() {
-        let cursor = cursor(0..256, 256, 7);
-        let id = |version| Ids::new().issue(&cursor, &cursor.to_string(), version);
-        assert_eq!(id(FeatureVersion::V3), cursor.to_string());
-        assert!(Name::parse(id(FeatureVersion::V4).as_bytes()).is_some());
+        assert_eq!(Ids::new().issue(&cursor, &cursor.to_string()), cursor.to_string());
     }
 
     #[test]

@@ -51,7 +51,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     if let Some(weakest) = modes.weakest(&report.groups) {
         weakest.clone_into(&mut report.durability);
     }
-    // Older releases and users without the right to ask have none.
+    // Users without the right to ask have none.
     let core =
         arguments.endpoint.open().and_then(|mut asker| ask_json::<Value>(&mut asker, &[b"CORE", b"STATUS", b"JSON"]));
     let core = core.unwrap_or_default();

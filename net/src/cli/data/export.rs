@@ -95,7 +95,7 @@ fn open_source(session: &mut Session<'_>, arguments: &Arguments) -> Result<Box<d
     match Feed::open(session, arguments.snapshot.then_some(arguments.prefix.as_str())) {
         Ok(feed) => Ok(Box::new(feed)),
         Err(error) if arguments.snapshot && is_new => {
-            let why = format!("--snapshot needs FEED.READ, and so feature version 3: {error}");
+            let why = format!("--snapshot needs FEED.READ: {error}");
             Err(Failure::new(Exit::Failed, anyhow!(escaped(&why))))
         }
         Err(error) => {

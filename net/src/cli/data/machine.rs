@@ -131,30 +131,28 @@ pub(in crate::cli) fn run(machines: &Machines, command: &Command) -> Result<Exit
     Ok(Exit::Done)
 }
 
-/// Saves an instance at once, in the format that every release reads, or else in parts. Returns the length of the file.
+/// Saves an instance at once, or else in parts. Returns the length of the file.
 fn dump(asker: &mut Asker, key: &str, path: &Path) -> Result<usize, Failure> {
-    let refusal = match asker.ask(&[b"MACHINE.DUMP", key.as_bytes(), b"REPLAY"]) {
+    match asker.ask(&[b"MACHINE.DUMP", key.as_bytes(), b"REPLAY"]) {
         Ok(Reply::Bulk(dump)) => {
             return create(path, |out| out.write_all(&dump).map(|()| dump.len()).map_err(cannot_create(path)));
         }
         Ok(_) => return Err(absent(key)),
-        Err(refusal @ AskError::Refused { .. }) => refusal,
+        Err(AskError::Refused { .. }) => {}
         Err(error) => return Err(failure(error)),
-    };
+    }
     create(path, |out| {
-        for attempt in 1.. {
+        let mut attempt = 1;
+        loop {
             out.as_file().set_len(0).and_then(|()| out.rewind()).map_err(cannot_create(path))?;
             match dump_in_parts(asker, key, out).map_err(cannot_create(path))? {
                 Ok(len) => return len.ok_or_else(|| absent(key)),
-                Err(AskError::Refused { text, .. }) if text.contains("cursor") && attempt < DUMP_ATTEMPTS => {}
-                // The cluster is too old for parts.
-                Err(AskError::Refused { text, .. }) if text.contains("syntax") || text.contains("feature version") => {
-                    break;
+                Err(AskError::Refused { text, .. }) if text.contains("cursor") && attempt < DUMP_ATTEMPTS => {
+                    attempt += 1
                 }
                 Err(error) => return Err(failure(error)),
             }
         }
-        Err(failure(refusal))
     })
 }
 

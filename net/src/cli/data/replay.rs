@@ -5,7 +5,6 @@ pub mod sender;
 pub mod tally;
 
 mod commands;
-mod order;
 mod pipe;
 mod stream;
 

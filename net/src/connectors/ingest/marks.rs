@@ -1,7 +1,7 @@
 //! High-water marks that ingest keeps in the cluster, outside the keyspace.
 //!
-//! A mark is the deduplication record of a source of its own (see [`quorate_engine::machine::source`]). So it needs no
-//! operation that older nodes lack, never shows in `KEYS` or a database, and is flushed with the records it describes.
+//! A mark is the deduplication record of a source of its own (see [`quorate_engine::machine::source`]). So it
+//! never shows in `KEYS` or a database, and is flushed with the records it describes.
 //!
 //! - To raise a mark, send its id with a write that changes nothing.
 //! - To test one, send its id with a fencing token that no lease has. The answer is `DUPLICATE` at or below the mark and
@@ -12,7 +12,6 @@
 use std::time::Duration;
 
 use quorate_client::clock;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{EntryId, Slot};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::carried::Carried;
@@ -25,8 +24,8 @@ use quorate_engine::slots::{SLOT_COUNT, slot_of};
 use sha2::{Digest as _, Sha256};
 
 use super::{Notice, RETRY_PAUSE, STALL_REPORTED_AFTER};
+use crate::client::Outcome;
 use crate::client::polling::Client;
-use crate::client::{Outcome, SubmitError};
 
 /// A number in the cluster that only grows.
 pub(super) struct Mark {
@@ -146,26 +145,8 @@ impl<'a> Marks<'a> {
         Ok(Some(number))
     }
 
-    /// Returns why no command of [`floor`] may be sent, if so. A node of an older release would
-    /// close the connection.
-    fn obstacle_to_floors(&mut self) -> Result<Option<&'static str>, String> {
-        // A node that is starting knows no feature version, and answers no command.
-        self.has_reached(&Mark::new("", "time"), 0)?;
-        self.retry(|client| client.submit_status().map(drop), obstacle_in)
-    }
-
-    /// Returns whether floors may be raised, and warns if not.
-    pub(super) fn check_floors(&mut self) -> Result<bool, String> {
-        let Some(why) = self.obstacle_to_floors()? else { return Ok(true) };
-        (self.notify)(Notice::Warning(&format!("this run will not free the records that deduplicate the feed: {why}")));
-        Ok(false)
-    }
-
     /// Sends a command about floors, which answers the last slot of its group, until the slots are at their end.
     pub(super) fn send_to_each_group(&mut self, command: impl Fn(Slot) -> Encoded) -> Result<(), String> {
-        if let Some(why) = self.obstacle_to_floors()? {
-            return Err(format!("cannot free the feed's records: {why}"));
-        }
         let mut next = 0;
         while next < SLOT_COUNT {
             let read =
@@ -181,20 +162,12 @@ impl<'a> Marks<'a> {
     }
 
     fn ask<T>(&mut self, command: &Command<'_>, read: fn(Answer<'_>) -> T) -> Result<T, String> {
-        self.retry(|client| client.submit(command).map(drop), |outcome| verdict(outcome).map(read))
-    }
-
-    fn retry<T>(
-        &mut self,
-        submit: impl Fn(&mut Client) -> Result<(), SubmitError>,
-        read: impl Fn(Outcome<'_>) -> Result<T, String>,
-    ) -> Result<T, String> {
         let (started, mut is_reported) = (clock::now(), false);
         loop {
-            submit(self.client).map_err(|error| error.to_string())?;
+            self.client.submit(command).map_err(|error| error.to_string())?;
             let mut result = Err(String::new());
             // The client's request timeout bounds this wait.
-            while self.client.poll(|completion| result = read(completion.outcome)) == 0 {
+            while self.client.poll(|completion| result = verdict(completion.outcome).map(read)) == 0 {
                 self.client.wait(RETRY_PAUSE);
             }
             let Err(why) = result else { return result };
@@ -220,20 +193,6 @@ fn verdict(outcome: Outcome<'_>) -> Result<Answer<'_>, String> {
         Outcome::Refused(refused) => Err(refused.text.to_owned()),
         Outcome::Unknown(cause) => Err(cause.to_string()),
         Outcome::Accepted { .. } | Outcome::Status { .. } => Err("unexpected reply".to_owned()),
-    }
-}
-
-fn obstacle_in(status: Outcome<'_>) -> Result<Option<&'static str>, String> {
-    match status {
-        Outcome::Status { json } => {
-            let report: serde_json::Value = serde_json::from_slice(json.as_bytes()).unwrap_or_default();
-            let is_upgraded = report["feature_version"].as_u64() >= Some(FeatureVersion::V4.number().into());
-            Ok((!is_upgraded).then_some("that needs feature version 4; run `quorate upgrade finalize`"))
-        }
-        Outcome::Refused(refused) if refused.text.starts_with("NOPERM") => Ok(Some("this user needs +node|status")),
-        Outcome::Refused(refused) => Err(refused.text.to_owned()),
-        Outcome::Unknown(cause) => Err(cause.to_string()),
-        Outcome::Done { .. } | Outcome::Accepted { .. } => Err("unexpected reply".to_owned()),
     }
 }
 
@@ -281,15 +240,9 @@ mod tests {
 
     #[test]
     fn the_engine_knows_a_shared_mark_by_its_name() {
+        use quorate_engine::feature::FeatureVersion;
         use quorate_engine::machine::scope::Scope;
         let is_scoped = |mark: Mark| Scope::encode(mark.id(7).as_bytes(), Some("ann"), FeatureVersion::V7).is_some();
         assert_eq!([Mark::new("abc", "runs"), Mark::shared("abc", "runs")].map(is_scoped), [true, false]);
-    }
-
-    #[test]
-    fn only_a_finalized_cluster_gets_floors() {
-        let reports = [r#"{"node":1}"#, r#"{"feature_version":3}"#, r#"{"feature_version":4}"#];
-        let obstacles = reports.map(|json| obstacle_in(Outcome::Status { json }).unwrap());
-        assert_eq!(obstacles.map(|obstacle| obstacle.is_none()), [false, false, true]);
     }
 }

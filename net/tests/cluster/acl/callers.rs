@@ -183,7 +183,7 @@ fn a_named_user_cancels_only_its_own_requests_and_delegated_ones() {
         assert!(ask(bob, line).is_error("NOPERM"), "{line}");
     }
     let cancel = Command { flags: Flags(PendingVerb::Cancel as u8), value: b"1", ..Command::new(Op::Pending, b"w") };
-    let stated = caller::attribute(&cancel, Some("ann"), FeatureVersion::LATEST).unwrap();
+    let stated = caller::attribute(&cancel, Some("ann"), FeatureVersion::V7).unwrap();
     let mut native = log_in_natively(&cluster, 1, "bob");
     assert_refused(&mut native, &cancel, "NOPERM");
     assert_refused(&mut native, &Command::check(&stated).unwrap(), "NOPERM");
@@ -222,7 +222,7 @@ fn request_ids_and_sources_belong_to_their_user_on_every_protocol() {
             let mut native = user.map_or_else(connect, |user| log_in_natively(&cluster, node, user));
             native.execute(&by_id).unwrap();
             native.execute(&by_number).unwrap();
-            let stated = caller::attribute(&by_id, Some("ann"), FeatureVersion::LATEST).unwrap();
+            let stated = caller::attribute(&by_id, Some("ann"), FeatureVersion::V7).unwrap();
             assert_refused(&mut native, &Command::check(&stated).unwrap(), "NOPERM");
         }
     }

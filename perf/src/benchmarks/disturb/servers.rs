@@ -153,8 +153,7 @@ impl Servers {
 
     /// Clears the longest runs of jobs, and reads the turns so far.
     pub(super) fn restart_turns(&mut self) -> Result<Reading> {
-        // An older daemon refuses this.
-        self.askers.iter_mut().for_each(|asker| drop(ask(asker, "LATENCY RESET")));
+        self.askers.iter_mut().try_for_each(|asker| ask(asker, "LATENCY RESET").map(drop))?;
         self.turns()
     }
 

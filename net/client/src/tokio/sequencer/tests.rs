@@ -30,9 +30,6 @@ const WINDOW: usize = 16;
 const WRITES: u32 = 150;
 /// The first two share a slot, and so an order.
 const KEYS: [&[u8]; 3] = [b"{a}", b"{a}other", b"b"];
-/// The suffixes of a session's name at feature versions 5 and 6.
-const WITHOUT_ORDER: i64 = -1;
-const WITH_ORDER: i64 = -(1 << 33);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Faults {
@@ -62,6 +59,8 @@ impl Caller for Rc<Record> {
 struct World {
     random: fastrand::Rng,
     faults: Faults,
+    /// A write that names its group has no position.
+    named_group: Option<GroupId>,
     now: Instant,
     sequencer: Sequencer<Rc<Record>>,
     window: Window,
@@ -77,7 +76,6 @@ struct World {
 
 struct Group {
     state: State,
-    suffix: i64,
     last: LogIndex,
     /// The numbers of the writes, in the order in which they took effect.
     effects: Vec<u32>,
@@ -85,10 +83,7 @@ struct Group {
 
 impl Group {
     fn apply(&mut self, now: Instant, request: &[u8]) -> Vec<u8> {
-        let (mut command, mut answer) = (Command::check(request).unwrap(), Vec::new());
-        if command.op == Op::SessionTime {
-            command.number = self.suffix;
-        }
+        let (command, mut answer) = (Command::check(request).unwrap(), Vec::new());
         let (key, time) = (command.routing_key(), LogTime(now.0));
         let before = self.value(key).len();
         self.last = self.last.next();
@@ -111,11 +106,12 @@ fn slots() -> SlotMap {
 }
 
 impl World {
-    fn run(seed: u64, faults: Faults, suffix: i64) -> Self {
+    fn run(seed: u64, faults: Faults, named_group: Option<GroupId>) -> Self {
         let state = State::new(slots().slots_of(GroupId(0)));
         let mut world = Self {
             random: fastrand::Rng::with_seed(seed),
             faults,
+            named_group,
             now: Instant(1),
             sequencer: Sequencer::new(RequestIds::new(slots(), TIMEOUT, [[1; 16], [2; 16]]), WINDOW),
             window: Window::new(WINDOW),
@@ -124,7 +120,7 @@ impl World {
             in_transit_len_max: 0,
             stalled: Vec::new(),
             outage_until: Instant(0),
-            group: Group { state, suffix, last: LogIndex(0), effects: Vec::new() },
+            group: Group { state, last: LogIndex(0), effects: Vec::new() },
         };
         let mut number = 0;
         while number < WRITES || !world.sequencer.is_empty() {
@@ -150,7 +146,8 @@ impl World {
         let command = if kind == 0 { Carried { fence: None, request: id.as_deref() }.around(&bytes) } else { append };
         let timeout = if self.faults == Faults::All && self.random.u8(..10) == 0 { TIMEOUT / 20 } else { TIMEOUT };
         let options = WriteOptions { has_ids: kind != 1, fence: None };
-        let write = Write::of(&Submission::new(command), options, self.now.saturating_add(timeout), TIMEOUT).unwrap();
+        let submission = Submission { group: self.named_group, ..Submission::new(command) };
+        let write = Write::of(&submission, options, self.now.saturating_add(timeout), TIMEOUT).unwrap();
         let record = Rc::new(Record { key, ..Record::default() });
         self.records.push(Rc::clone(&record));
         self.sequencer.push(self.now, Box::new(write), record);
@@ -252,7 +249,7 @@ impl World {
 fn writes_stay_in_order_under_all_faults() {
     let mut totals = [0; 3];
     for seed in 0..200 {
-        let world = World::run(seed, Faults::All, WITH_ORDER);
+        let world = World::run(seed, Faults::All, None);
         assert!(world.is_ordered(), "seed {seed}: {:?}", world.group.effects);
         totals.iter_mut().zip(world.check_outcomes(seed)).for_each(|(total, count)| *total += count);
     }
@@ -262,22 +259,22 @@ fn writes_stay_in_order_under_all_faults() {
 
 #[test]
 fn the_same_faults_reorder_writes_that_have_no_positions() {
-    assert!((0..20).any(|seed| !World::run(seed, Faults::All, WITHOUT_ORDER).is_ordered()));
+    assert!((0..20).any(|seed| !World::run(seed, Faults::All, Some(GroupId(0))).is_ordered()));
 }
 
 #[test]
 fn refusals_fail_no_write_that_has_a_position() {
     for seed in 0..20 {
-        let world = World::run(seed, Faults::Refusals, WITH_ORDER);
+        let world = World::run(seed, Faults::Refusals, None);
         assert!(world.is_ordered(), "seed {seed}");
         assert_eq!(world.check_outcomes(seed), [WRITES, 0, 0], "seed {seed}");
     }
 }
 
 #[test]
-fn refusals_do_not_reorder_the_writes_to_an_older_cluster() {
+fn refusals_do_not_reorder_writes_that_have_no_positions() {
     for seed in 0..20 {
-        let world = World::run(seed, Faults::Refusals, WITHOUT_ORDER);
+        let world = World::run(seed, Faults::Refusals, Some(GroupId(0)));
         assert!(world.is_ordered(), "seed {seed}");
         let [done, refused, unknown] = world.check_outcomes(seed);
         assert!(done > refused && unknown == 0, "seed {seed}");
@@ -286,7 +283,7 @@ fn refusals_do_not_reorder_the_writes_to_an_older_cluster() {
 
 #[test]
 fn writes_are_pipelined_and_take_one_entry_each() {
-    let world = World::run(0, Faults::None, WITH_ORDER);
+    let world = World::run(0, Faults::None, None);
     assert_eq!(world.check_outcomes(0), [WRITES, 0, 0]);
     assert!(world.in_transit_len_max > KEYS.len(), "{}", world.in_transit_len_max);
     // Each slot may read the clock once.

@@ -6,7 +6,6 @@ use quorate_engine::cold::ColdSort as _;
 use quorate_engine::control::balance::{Progress, Reshape};
 use quorate_engine::control::record::ChangeKind;
 use quorate_engine::control::tolerance::Tolerance;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{GroupId, Incarnation, NodeId};
 use quorate_engine::router::GroupNews;
@@ -27,8 +26,6 @@ pub(super) struct Overview<'a> {
     node: NodeId,
     version: &'static str,
     reaches_core: bool,
-    /// Whether the other nodes can be asked for their reports.
-    is_upgraded: bool,
     tolerance: Option<Tolerance>,
     moves: Option<&'a Progress>,
     nodes: Vec<Node<'a>>,
@@ -141,7 +138,6 @@ impl<'a> Overview<'a> {
             node: facts.node,
             version: VERSION,
             reaches_core: shared.exchange.core().reaches_majority,
-            is_upgraded: shared.feature_version() >= FeatureVersion::V3,
             tolerance: shared.exchange.tolerance(),
             moves,
             nodes: evidence.nodes.into_values().collect(),

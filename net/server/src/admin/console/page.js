@@ -18,7 +18,7 @@
  *   moving: {group: number, replica?: Transfer, leader?: Transfer}[],
  *   reshaping: ({split: {group: number, at: number[]}} | {merge: {first: number, second: number}})[]}} Moves
  * @typedef {{at_ms: number, kind: keyof typeof FAILOVER_TONES, text: string}} Failover
- * @typedef {{cluster: string, node: number, version: string, reaches_core: boolean, is_upgraded: boolean,
+ * @typedef {{cluster: string, node: number, version: string, reaches_core: boolean,
  *   tolerance: {core: number, groups: number, remedies: string[]} | null, moves: Moves | null, nodes: Member[],
  *   links: Link[], groups: Group[], failovers: Failover[]}} Overview
  * @typedef {{rate: number, latencies: Latencies}} Traffic The requests of one interval.
@@ -174,7 +174,7 @@ function record(overview, at) {
     samples.set(id, last && isRepeated ? last : { counters, interval: last ? between(counters, last.counters) : null });
   }
   // The first round has only this node's report, which would understate the cluster's rate.
-  const isPartial = overview.is_upgraded && overview.nodes.some((node) => node.state === "up" && !samples.get(node.id)?.interval);
+  const isPartial = overview.nodes.some((node) => node.state === "up" && !samples.get(node.id)?.interval);
   const intervals = [...samples.values()].flatMap((sample) => sample.interval ?? []);
   const seenUntil = latest ? (latest.failovers[0]?.at_ms ?? 0) : Infinity;
   const hasFailure = overview.failovers.some((it) => it.kind === "failure" && it.at_ms > seenUntil);
@@ -204,7 +204,7 @@ function drawHealth(tone, health, notice) {
 }
 
 /** @param {Overview} overview */
-function drawSummary({ cluster, node, version, nodes, links, groups, tolerance, reaches_core, is_upgraded }) {
+function drawSummary({ cluster, node, version, nodes, links, groups, tolerance, reaches_core }) {
   /** @param {Group["state"]} state */
   const groupsIn = (state) => groups.filter((group) => group.state === state).length;
   const [unavailable, unknown, degraded] = [groupsIn("unavailable"), groupsIn("unknown"), groupsIn("degraded")];
@@ -214,17 +214,16 @@ function drawSummary({ cluster, node, version, nodes, links, groups, tolerance, 
   const full = nodes.find(({ counters }) => counters?.full);
   const sink = nodes.find(({ counters }) => counters?.sink_trouble);
   const frozen = nodes.reduce((count, { counters }) => count + (counters?.frozen_instances ?? 0), 0);
-  const partial = is_upgraded ? "" : `Load and latency are those of node ${node} alone until the cluster is upgraded to feature version 3.`;
   if (!reaches_core) {
     drawHealth("bad", "No core majority", `Node ${node} cannot reach a majority of the consistent core. Its view may be out of date.`);
   } else if (groups.length === 0) drawHealth("warn", "Starting", "");
-  else if (unavailable > 0) drawHealth("bad", `${plural(unavailable, "group")} unavailable`, partial);
-  else if (cuts > 0) drawHealth("bad", `${plural(cuts, "link")} cut`, partial);
+  else if (unavailable > 0) drawHealth("bad", `${plural(unavailable, "group")} unavailable`, "");
+  else if (cuts > 0) drawHealth("bad", `${plural(cuts, "link")} cut`, "");
   else if (full) drawHealth("bad", "Memory full", `Node ${full.id}: ${full.counters?.full}.`);
   else if (frozen > 0) drawHealth("bad", `${plural(frozen, "instance")} frozen`, "MACHINE LIST shows the keys and reasons.");
   else if (sink) drawHealth("bad", "Database behind", `Node ${sink.id}: ${sink.counters?.sink_trouble}.`);
-  else if (absent.length + degraded + unknown > 0) drawHealth("warn", "Degraded", partial);
-  else drawHealth("good", "Healthy", partial);
+  else if (absent.length + degraded + unknown > 0) drawHealth("warn", "Degraded", "");
+  else drawHealth("good", "Healthy", "");
   fill("#cluster", [cluster]);
   fill("#source", [`Quorate ${version} · seen from node ${node} at ${time(answeredAt)}`]);
 

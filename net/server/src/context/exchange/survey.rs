@@ -63,7 +63,7 @@ pub(crate) struct NodeCounters {
     pub(crate) clients: usize,
     /// In the groups that it leads.
     pub(crate) frozen_instances: u64,
-    /// The newest first. Needs feature version 6.
+    /// The newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) stalls: Vec<LatestStall>,
 }

@@ -28,7 +28,7 @@ static ROWS: &[CommandRow] = &[
 ];
 
 fn read_page(cx: &mut Context<'_>, args: Args<'_>) -> Served {
-    cx.env().check_extensions()?;
+    cx.env().check_started()?;
     let slot = parse(&args[1]).filter(|slot| *slot < SLOT_COUNT && args.len() <= 3);
     let table = cx.table();
     let group = table.group_of(Slot(slot.ok_or("ERR syntax error; use BACKUP.READ slot [cursor]")?));
@@ -44,7 +44,7 @@ fn read_page(cx: &mut Context<'_>, args: Args<'_>) -> Served {
 }
 
 fn read_keys(cx: &mut Context<'_>, args: Args<'_>) -> Served {
-    cx.env().check_extensions()?;
+    cx.env().check_started()?;
     let after = std::str::from_utf8(&args[1]).ok().filter(|key| key.len() <= KEY_BYTES_MAX);
     let operation = Page::operation(after.ok_or("ERR that is not a key of the consistent core")?);
     cx.submit_to_core(Finish::Render(Shape::Reply), vec![operation]);

@@ -6,7 +6,6 @@
 use quorate_engine::control::keyspace::{self, KeyspaceError, Page};
 use quorate_engine::control::operation::{Left, Loss, Operation, Outcome, Scope};
 use quorate_engine::control::users;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_resp::Args;
@@ -94,12 +93,9 @@ fn accept_loss(cx: &mut Context<'_>, args: Args<'_>) -> Served {
     if args[2].eq_ignore_ascii_case(b"all") {
         return submit(cx, Operation::AcceptLoss(Scope::All));
     }
-    let (env, group_count) = (cx.env(), cx.env().facts.placement.slots().group_count());
-    // A node that is starting leaves the check to the core.
-    let version = env.own.map_or(FeatureVersion::LATEST, |_| env.shared.feature_version());
     // After a restore, only the core may know which successors there are.
-    let group = parse(&args[2]).filter(|group| *group < group_count || version >= FeatureVersion::V2);
-    let group = group.ok_or_else(|| format!("ERR invalid group; use ALL or 0 to {}", group_count - 1))?;
+    let last = cx.env().facts.placement.slots().group_count() - 1;
+    let group = parse(&args[2]).ok_or_else(|| format!("ERR invalid group; use ALL or 0 to {last}"))?;
     submit(cx, Operation::AcceptLoss(Scope::Group(GroupId(group))))
 }
 

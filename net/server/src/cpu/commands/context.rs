@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use quorate_client::wire::Publish;
 use quorate_engine::control::operation::Operation;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::feed::{self, Read};
 use quorate_engine::ids::{CpuId, EntryId, GroupId, LogIndex, NodeId, Slot};
 use quorate_engine::machine::command::{Command, Op};
@@ -272,20 +271,20 @@ impl<'a> Context<'a> {
 
     /// Answers a `PUBSUB` query: on the base port for all connected nodes, and on a CPU's own port for this one.
     pub(crate) fn count_subscriptions(&mut self, query: &[u8]) {
-        let others = self.others_in_scope(FeatureVersion::V3);
+        let others = self.others_in_scope();
         self.ask_nodes(others, (queries::SUBSCRIPTIONS, query), counts::write, query);
     }
 
-    /// Kills the suspended scripts of this node and, from feature version 4, of all connected ones.
+    /// Kills the suspended scripts of this node and of all connected ones.
     pub(crate) fn kill_scripts(&mut self, render: Renderer) {
-        let others = self.others(FeatureVersion::V4);
+        let others = self.others();
         self.ask_nodes(others, (queries::KILL_SCRIPTS, &[]), render, b"");
     }
 
     /// Changes the script cache of this node and, except on a CPU's own port, of those that it reaches. `render` gets `pattern`.
     pub(crate) fn change_scripts(&mut self, query: (u8, &[u8]), render: Renderer, pattern: &[u8]) {
         let (own, topology) = (self.env().facts.node, self.env().shared.network.topology());
-        let (group, connected) = (self.linked_group(), self.others_in_scope(FeatureVersion::V5));
+        let (group, connected) = (self.linked_group(), self.others_in_scope());
         let (down, others): (Vec<_>, Vec<_>) = connected.into_iter().partition(|node| topology.is_down(own, *node));
         // A frozen node would delay every reply. It keeps its connections, so no new one would bring it up to date.
         for node in down {
@@ -301,15 +300,14 @@ impl<'a> Context<'a> {
         self.client().topology = Topology::Fetched(count);
     }
 
-    /// Returns the connected nodes, if the cluster has the feature version `since`.
-    fn others(&self, since: FeatureVersion) -> Vec<NodeId> {
-        let is_supported = self.env().shared.feature_version() >= since;
-        self.front.peers.cpu_counts().filter(|_| is_supported).map(|(node, _)| node).collect()
+    /// Returns the connected nodes.
+    fn others(&self) -> Vec<NodeId> {
+        self.front.peers.cpu_counts().map(|(node, _)| node).collect()
     }
 
     /// The same, but none on a CPU's own port, whose clients ask every node themselves.
-    fn others_in_scope(&mut self, since: FeatureVersion) -> Vec<NodeId> {
-        if self.scope() == Scope::Shard { Vec::new() } else { self.others(since) }
+    fn others_in_scope(&mut self) -> Vec<NodeId> {
+        if self.scope() == Scope::Shard { Vec::new() } else { self.others() }
     }
 
     /// Returns a group by which this CPU reaches other nodes. One without groups is connected to the first CPU of each.

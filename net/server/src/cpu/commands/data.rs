@@ -21,7 +21,6 @@ pub(crate) mod scripts;
 pub(super) mod waitlist;
 
 use quorate_engine::Level;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::machine::extension::Encoded;
 use quorate_engine::slots::SlotRange;
 use quorate_resp::Args;
@@ -37,16 +36,13 @@ fn plan_one(command: &Encoded, parts: &mut Parts) -> Result<Plan, PlanError> {
     Ok(Plan::Parts { level: Level::Commit, shape: Shape::Reply })
 }
 
-/// Executes a command of feature version 3 in every partition. `build` gets the slots of each.
+/// Executes a command in every partition. `build` gets the slots of each.
 fn submit_to_partitions(
     cx: &mut Context<'_>,
     (finish, pattern): (Finish, &[u8]),
     build: impl Fn(SlotRange) -> Encoded,
 ) -> Served {
     let env = cx.env();
-    if env.shared.feature_version() < FeatureVersion::V3 {
-        return Err(PlanError::below_version(FeatureVersion::V3, env.own.is_none()).into());
-    }
     let map = env.facts.placement.slots();
     let built: Vec<_> = env.facts.groups().map(|group| (group, build(map.slots_of(group)))).collect();
     let commands = built.iter().map(|(group, built)| (*group, map.slots_of(*group).first, built.command()));

@@ -124,7 +124,7 @@ fn order(cx: &mut Context<'_>, order: Order) -> Served {
 }
 
 fn submit(cx: &mut Context<'_>, finish: Finish, operation: Operation) -> Served {
-    cx.env().check_extensions()?;
+    cx.env().check_started()?;
     cx.submit_to_core(finish, vec![operation]);
     Ok(())
 }

@@ -60,7 +60,7 @@ const CONFIG: &[Argument] = &[
 ];
 
 fn configure(cx: &mut Context<'_>, args: Args<'_>) -> Served {
-    cx.env().check_extensions()?;
+    cx.env().check_started()?;
     if args.len() == 2 {
         cx.administer_quorums(Shape::Reply, QuorumCommand::Status);
     } else {
@@ -70,7 +70,7 @@ fn configure(cx: &mut Context<'_>, args: Args<'_>) -> Served {
 }
 
 fn advise(cx: &mut Context<'_>, _: Args<'_>) -> Served {
-    cx.env().check_extensions()?;
+    cx.env().check_started()?;
     cx.administer_quorums(Shape::Reply, QuorumCommand::Advise);
     Ok(())
 }

@@ -3,7 +3,6 @@
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::getpid;
 use quorate_resp::Args;
-use quorate_resp::plan::PlanError;
 use quorate_resp::table::{Argument, CommandRow, Flags};
 use rustix::fs::{Access, access, statvfs};
 
@@ -24,12 +23,7 @@ fn stop(cx: &mut Context<'_>, args: Args<'_>) -> Served {
     if args.len() > 2 || args.get(1).is_some_and(|word| !word.eq_ignore_ascii_case(b"check")) {
         return Err("ERR syntax error; use NODE.STOP [CHECK]".into());
     }
-    // Whether it saves depends on the feature version, which may become known during the check.
-    let extensions = env.check_extensions();
-    check(env).map_err(|why| match extensions {
-        Err(starting @ PlanError::Starting) => starting.to_string(),
-        _ => format!("ERR {why}"),
-    })?;
+    check(env).map_err(|why| format!("ERR {why}"))?;
     if args.len() == 1 {
         env.shared.stop.record_caller();
         kill(getpid(), Signal::SIGTERM).map_err(|error| format!("ERR cannot signal the process: {error}"))?;

@@ -69,7 +69,7 @@ fn configure_password(cx: &mut Context<'_>, args: Args<'_>) -> Served {
 fn set_password(cx: &mut Context<'_>, password: Option<Password>) -> Served {
     cx.env().check_started()?;
     if cx.env().shared.feature_version() < FeatureVersion::V7 {
-        return Err(PlanError::below_version(FeatureVersion::V7, false).into());
+        return Err(PlanError::NeedsUpgrade.into());
     }
     submit(cx, Shape::Done, [Ok(Change::Set(password.map(digest)).operation())])
 }
@@ -127,7 +127,7 @@ fn submit(
     shape: Shape,
     operations: impl IntoIterator<Item = Result<Operation, UserError>>,
 ) -> Served {
-    cx.env().check_extensions()?;
+    cx.env().check_started()?;
     let operations = operations.into_iter().collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
     cx.change_users(shape, operations);
     Ok(())

@@ -123,7 +123,6 @@ fn delta(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
 }
 
 fn compare(cx: &mut Context<'_>, args: Args<'_>) -> Served {
-    cx.env().check_extensions()?;
     let [left, right] = [2, 3].map(|at| parse::<VersionVector>(&args[at]).ok_or(PlanError::from(ParseError::Vector)));
     let order = left?.compare(&right?).to_string();
     cx.reply(|out| out.simple(&order));
@@ -208,7 +207,6 @@ fn sync(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
 }
 
 fn list_conflicts(cx: &mut Context<'_>, args: Args<'_>) -> Served {
-    cx.env().check_extensions()?;
     let count = match args.len() {
         2 => CONFLICTS_DEFAULT,
         4 if args[2].eq_ignore_ascii_case(b"count") => parse(&args[3])

@@ -1,7 +1,6 @@
 //! `CORE PROMOTE` and `CORE DEMOTE`: the voters of the consistent core.
 
 use quorate_engine::control::voters::{VOTERS_MAX, VoterChange, VoterError};
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_resp::Args;
 use quorate_resp::render::Shape;
@@ -31,7 +30,6 @@ fn change(cx: &mut Context<'_>, args: Args<'_>, of: fn(Vec<NodeId>) -> VoterChan
     cx.env().check_started()?;
     let nodes: Option<Vec<NodeId>> = args.iter().skip(2).map(|id| parse(id).map(NodeId)).collect();
     let change = match nodes.ok_or("ERR invalid node id; `quorate status` lists the nodes")? {
-        _ if cx.env().shared.feature_version() < FeatureVersion::V3 => return Err(VoterError::NeedsUpgrade.into()),
         nodes if nodes.len() > VOTERS_MAX => return Err(VoterError::TooMany(nodes.len()).into()),
         nodes => of(nodes),
     };

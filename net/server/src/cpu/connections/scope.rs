@@ -6,7 +6,6 @@
 //! A client may not know of a new master ([`Handovers`](crate::cpu::handovers::Handovers)). `SCAN` may repeat keys, so it
 //! covers those partitions too. `DBSIZE` and `KEYS` may not, so they have an older connection refresh its topology.
 
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::machine::command::Command;
 use quorate_engine::router::{Route, RoutingTable};
@@ -84,10 +83,6 @@ pub(crate) fn narrow(
 
 #[cold]
 fn narrow_to_shard((env, table): (&Env, &RoutingTable), resp: &mut Resp, plan: Plan, parts: &Parts) -> Narrowed {
-    // Version 1 nodes advertise a port in both roles, so a client that asked one may not know every master.
-    if env.shared.feature_version() == FeatureVersion::V1 {
-        return Narrowed::Run(plan, None);
-    }
     let (mut groups, count) = (shard_groups(env, table).collect::<Vec<GroupId>>(), env.handovers.count());
     match resp.topology {
         Topology::Fetched(known) if known == count => {}

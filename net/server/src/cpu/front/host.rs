@@ -5,7 +5,6 @@ use std::ops::ControlFlow;
 
 use quorate_client::wire::fragments::encode_append_head;
 use quorate_client::wire::{self, About, Audience, Publish};
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::feed::Batch;
 use quorate_engine::ids::{CpuId, EntryId, GroupId, NodeId};
 use quorate_engine::machine::answer::AnswerSink;
@@ -83,7 +82,7 @@ impl Host<Origin> for Front {
 
     #[inline]
     fn forward_chained(&mut self, conn: ConnId, token: Token, task: &Task<'_>, chain: Chain) -> bool {
-        let is_announced = chain != Chain::NONE && self.env.shared.feature_version() >= FeatureVersion::V6;
+        let is_announced = chain != Chain::NONE;
         let size = (task.group, task.bytes.len());
         if self.conns.needs_lane(&self.env, conn, size) {
             // Its chain must arrive just before it. Its scripts are not abridged, which would depend on the order of all requests.
@@ -97,7 +96,7 @@ impl Host<Origin> for Front {
         if is_announced && !self.conns.try_send(conn, |out| frames::encode_chain(out, token, chain)) {
             return false;
         }
-        if Sources::are_in(&task.command) && self.env.shared.feature_version() >= FeatureVersion::V4 {
+        if Sources::are_in(&task.command) {
             return sources::forward(&mut self.conns, conn, token, task);
         }
         self.conns.try_send(conn, |out| frames::encode_task(out, token, task, task.hops + 1))
@@ -245,10 +244,6 @@ impl Host<Origin> for Front {
             Origin::Cpu { .. } | Origin::Handle(_) => true,
             Origin::Feed { .. } | Origin::Listing | Origin::Loaded { .. } => false,
         }
-    }
-
-    fn feature_version(&self) -> FeatureVersion {
-        self.env.shared.feature_version()
     }
 
     fn set_blocked(&mut self, origin: Origin, is_blocked: bool) {

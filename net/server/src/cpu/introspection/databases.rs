@@ -4,10 +4,8 @@
 //! counts of this node's replicas: clients and health checks send `INFO`, which must not wait for another node. A database
 //! without a line is taken for empty, so those without a replica here are listed.
 
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::machine::answer::{Answer, AnswerSink};
 use quorate_engine::machine::database::Database;
-use quorate_resp::plan::PlanError;
 use quorate_resp::{Args, Encoder};
 
 use super::CpuView;
@@ -28,14 +26,10 @@ pub(super) fn reply_with_counts(cx: &mut Context<'_>, text: &str, args: Args<'_>
         cx.ask_all_cpus(RecordKind::Databases, write_held, text.as_bytes());
         return Ok(());
     }
-    if cx.env().shared.feature_version() < FeatureVersion::V4 {
-        return Err(PlanError::below_version(FeatureVersion::V4, cx.env().own.is_none()).into());
-    }
-    let figures_len = if cx.env().shared.feature_version() >= FeatureVersion::V5 { FIGURES_LEN } else { 1 };
     let mut commands = Vec::new();
     for database in Database::all() {
         let (group, slot) = (cx.table().group_of(database.slot()), database.slot());
-        commands.extend(database.figures().into_iter().take(figures_len).map(|read| (group, slot, read)));
+        commands.extend(database.figures().map(|read| (group, slot, read)));
     }
     cx.submit(Finish::With(write_all), text.as_bytes(), &commands);
     Ok(())
@@ -91,12 +85,12 @@ fn count_in(answer: &[u8]) -> Option<i64> {
     if let (Answer::Int(count), _) = Answer::read(answer)? { Some(count) } else { None }
 }
 
-/// `counts` has the same number of figures for each database.
+/// `counts` has [`FIGURES_LEN`] figures for each database.
 fn write(counts: &[Option<i64>], text: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
     let (mut lines, mut uncounted) = (String::new(), Vec::new());
-    let by_database = counts.chunks((counts.len() / usize::from(Database::COUNT)).max(1));
+    let by_database = counts.as_chunks::<FIGURES_LEN>().0;
     for (number, figures) in Database::all().map(Database::number).zip(by_database) {
-        let [expiring, ttl_ms] = [1_usize, 2].map(|at| figures.get(at).copied().flatten().unwrap_or(0));
+        let [expiring, ttl_ms] = [1_usize, 2].map(|at| figures[at].unwrap_or(0));
         match figures[0] {
             Some(0) => {}
             Some(keys) => lines.push_str(&format!("db{number}:keys={keys},expires={expiring},avg_ttl={ttl_ms}\r\n")),

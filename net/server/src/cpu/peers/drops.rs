@@ -8,7 +8,6 @@
 
 use std::time::Duration;
 
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::time::Instant;
 
 use super::Peers;
@@ -55,11 +54,9 @@ impl Drops {
             }
             conns.outbox.close(conn, Close::Now);
         }
-        if env.shared.feature_version() >= FeatureVersion::V5 {
-            for conn in peers.take_untested() {
-                // A full buffer is a test too.
-                _ = conns.try_send(conn, encode_test);
-            }
+        for conn in peers.take_untested() {
+            // A full buffer is a test too.
+            _ = conns.try_send(conn, encode_test);
         }
         let remote_drops = network.remote_drops();
         if std::mem::replace(&mut self.remote_drops, remote_drops) != remote_drops {

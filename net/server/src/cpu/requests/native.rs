@@ -264,9 +264,10 @@ fn serve_client(
     let failed = if let Some(known) = leaders::known_version(&request.command) {
         return front.deliver(origin, &Response::of_node(&cluster::leader_map(front.view(shard), known)));
     } else if request.command.needs_upgrade(version) {
-        let is_starting = front.env.own.is_none();
-        let code = if is_starting { Code::Unavailable } else { Code::NotBuilt };
-        Failed::refused(code, PlanError::below_version(request.command.min_version(), is_starting).to_string())
+        match front.env.check_started() {
+            Ok(()) => Failed::refused(Code::NotBuilt, PlanError::NeedsUpgrade.to_string()),
+            Err(starting) => Failed::refused(Code::Unavailable, starting.to_string()),
+        }
     } else if let Some(request) = feed::Request::of(&request.command) {
         let Err(failed) = read_feed(shard, front, origin, request) else { return };
         failed

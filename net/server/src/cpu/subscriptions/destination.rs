@@ -10,7 +10,6 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quorate_client::wire::Publish;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 
@@ -125,7 +124,7 @@ impl Destination {
             self.warn_at = env.now.saturating_add(WARN_EVERY);
             tracing::warn!(node = self.node.0, "published messages may not have reached a node; see `quorate status`");
         }
-        let Some(incarnation) = self.incarnation.filter(|_| env.shared.feature_version() >= FeatureVersion::V5) else {
+        let Some(incarnation) = self.incarnation else {
             self.missed = ChannelSet::default();
             return;
         };

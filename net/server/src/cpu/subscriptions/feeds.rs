@@ -129,7 +129,7 @@ impl Feeds {
         abandoned.into_iter().for_each(|name| _ = self.remove(env, name));
         let FeedRequest { start, options, block, reply } = request;
         // The thread may have stopped waiting.
-        match env.check_feed() {
+        match env.check_started() {
             _ if env.is_stopping => _ = reply.send(Err(STOPPING.to_owned())),
             Err(error) => _ = reply.send(Err(error.to_string())),
             Ok(()) => {

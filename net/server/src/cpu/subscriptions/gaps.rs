@@ -9,7 +9,7 @@ const BYTES_MAX: usize = 64 << 10;
 /// What a name takes beyond its length.
 const NAME_BYTES: usize = 32;
 
-/// The notice of a gap. It is part of the protocol between nodes, from feature version 5.
+/// The notice of a gap. It is part of the protocol between nodes.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Gap {
     pub(crate) to: ReplicaId,

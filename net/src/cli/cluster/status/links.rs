@@ -16,7 +16,7 @@ const NEAR_US: u64 = 1_000;
 pub(super) struct Links(Vec<LinkEntry>);
 
 impl Links {
-    /// Reads the reply to `CORE STATUS JSON`, which has no links in older releases.
+    /// Reads the reply to `CORE STATUS JSON`.
     pub(super) fn of(core: &Value) -> Self {
         Self(Vec::<LinkEntry>::deserialize(&core["links"]).unwrap_or_default())
     }

@@ -51,7 +51,7 @@ impl<'a> Source<'a> {
     pub(super) fn connect(endpoint: &'a Door) -> Result<(Self, Report), Failure> {
         let mut asker = endpoint.open_for(ANSWER_WITHIN).map_err(failure)?;
         let report = ask_node(&mut asker).map_err(failure)?;
-        // Whatever is wrong with this node, such as its feature version, is said at once.
+        // Whatever is wrong with this node is said at once.
         asker.ask(&[b"BACKUP.KEYS", b""]).map_err(failure)?;
         let mut source =
             Self { endpoint, leaders: Vec::new(), addresses: vec![endpoint.address().to_owned()], open: vec![asker] };

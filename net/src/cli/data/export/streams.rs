@@ -1,5 +1,5 @@
 //! Reads the change streams of all groups, each from its leader or else from any node that has it. This serves
-//! clusters below feature version 3, and users who may not run `FEED.READ`.
+//! users who may not run `FEED.READ`.
 //!
 //! Keys are filtered by the exporter, not by the nodes, so that the position of a group moves on while none of its changes are
 //! wanted. Otherwise it would fall out of the log and look like a loss.

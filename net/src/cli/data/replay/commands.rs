@@ -1,6 +1,6 @@
 //! `quorate replay --command`: sends the commands of each row, in file order within each slot.
 //!
-//! Unlike a `SET`, a command that lands behind a later one cannot be repaired, so each slot has one request in flight: a write, or
+//! A retried command must not land behind a later one, so each slot has one request in flight: a write, or
 //! a batch with a request id. A single write whose outcome is unknown is sent again only if it is idempotent.
 //!
 //! # Bounds

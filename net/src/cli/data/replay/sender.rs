@@ -1,7 +1,7 @@
 //! Sends the rows of a feed through the native client, when they are due, and follows each write to its end.
 //!
 //! ```text
-//! feed ── row ──▶ due? ── writes ──▶ client ── outcomes ──▶ tally, order of keys, the watcher
+//! feed ── row ──▶ due? ── writes ──▶ client ── outcomes ──▶ tally, the watcher
 //! ```
 //!
 //! # Bounds
@@ -16,16 +16,13 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_client::clock;
-use quorate_engine::ids::LogIndex;
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::time::Instant;
 
-use super::order::KeyOrder;
 use super::tally::Tally;
 use crate::cli::Failure;
 use crate::client::polling::Client;
-use crate::client::wire::RefusalCode;
 use crate::client::wording::reword;
 use crate::client::{Completion, Outcome, SubmitError, Token};
 use crate::connectors::feed::{Feed, FeedError, Pacer, Row, Speed};
@@ -84,23 +81,16 @@ struct Ledger {
     flights: HashMap<u64, Flight>,
     /// Flights that ended, for their memory.
     spare: Vec<Flight>,
-    order: KeyOrder,
     rows: RowsInFlight,
-    /// Writes that the client has not retried, because a later one to their slot had overtaken them on an older node.
-    overtaken: VecDeque<Flight>,
-    /// Values to be written again.
-    repairs: VecDeque<(Vec<u8>, Vec<u8>)>,
-    /// Number of the last write.
-    number: u64,
+
     tally: Tally,
 }
 
 /// One write under way.
 #[derive(Debug, Default)]
 struct Flight {
-    number: u64,
-    /// Which row it belongs to, counted from 0; `None` if it is a repair.
-    row: Option<u64>,
+    /// Which row it belongs to, counted from 0.
+    row: u64,
     /// The line of that row in its file.
     line: u64,
     /// Where its latency starts.
@@ -118,11 +108,8 @@ impl Sender {
         let ledger = Ledger {
             flights: HashMap::new(),
             spare: Vec::new(),
-            order: KeyOrder::default(),
             rows: RowsInFlight::default(),
-            overtaken: VecDeque::new(),
-            repairs: VecDeque::new(),
-            number: 0,
+
             tally: Tally::new(now),
         };
         Self { client, speed, ledger, row: Row::default(), next_write: None, due: now, lost_since: None }
@@ -142,7 +129,7 @@ impl Sender {
             let ended = self.poll(watcher);
             let now = clock::now();
             if self.has_lost_connection(now) {
-                for flight in self.ledger.flights.values().filter(|flight| flight.row.is_some()) {
+                for flight in self.ledger.flights.values() {
                     self.ledger.tally.record_failed_wait(flight.from, now);
                 }
                 let error = self.client.last_error().map_or_else(String::new, ToString::to_string);
@@ -152,7 +139,7 @@ impl Sender {
             if flow == Flow::Finish && finished.is_none() {
                 finished = Some(Finished::Stopped);
             }
-            let mut submitted = self.submit_overtaken() + self.submit_repairs(now);
+            let mut submitted = 0;
             // The rest of a row that was begun goes out even so.
             while self.next_write.is_some() || finished.is_none() {
                 if self.next_write.is_none() && !self.read(feed, &mut pacer, started) {
@@ -186,8 +173,7 @@ impl Sender {
     }
 
     fn is_drained(&self) -> bool {
-        let Ledger { flights, overtaken, repairs, .. } = &self.ledger;
-        self.next_write.is_none() && flights.is_empty() && overtaken.is_empty() && repairs.is_empty()
+        self.next_write.is_none() && self.ledger.flights.is_empty()
     }
 
     fn poll(&mut self, watcher: &mut dyn Watcher) -> usize {
@@ -237,7 +223,7 @@ impl Sender {
         let row = self.ledger.rows.last();
         while let Some(write) = self.next_write.and_then(|next| self.row.writes().get(next)) {
             match self.client.submit(&Command { value: &write.value, ..Command::new(Op::Set, &write.key) }) {
-                Ok(ticket) => self.ledger.begin(ticket.0, Some(row), self.row.number, from, (&write.key, &write.value)),
+                Ok(ticket) => self.ledger.begin(ticket.0, row, self.row.number, from, (&write.key, &write.value)),
                 Err(SubmitError::Full { .. }) => return false,
                 Err(error) => self.ledger.refuse(row, self.row.number, from, &error),
             }
@@ -245,37 +231,6 @@ impl Sender {
         }
         self.next_write = None;
         true
-    }
-
-    /// Sends the overtaken writes again. They keep their numbers, so [`KeyOrder`] restores the newest value of their keys.
-    fn submit_overtaken(&mut self) -> usize {
-        let mut count = 0;
-        while let Some(flight) = self.ledger.overtaken.pop_front() {
-            let set = Command { value: &flight.value, ..Command::new(Op::Set, &flight.key) };
-            let Ok(ticket) = self.client.submit(&set) else {
-                self.ledger.overtaken.push_front(flight);
-                break;
-            };
-            self.ledger.flights.insert(ticket.0, flight);
-            count += 1;
-        }
-        count
-    }
-
-    fn submit_repairs(&mut self, now: Instant) -> usize {
-        let mut count = 0;
-        while let Some((key, value)) = self.ledger.repairs.pop_front() {
-            match self.client.submit(&Command { value: &value, ..Command::new(Op::Set, &key) }) {
-                Ok(ticket) => self.ledger.begin(ticket.0, None, 0, now, (&key, &value)),
-                Err(_) => {
-                    // Full: its size was accepted before.
-                    self.ledger.repairs.push_front((key, value));
-                    break;
-                }
-            }
-            count += 1;
-        }
-        count
     }
 
     /// Waits for outcomes and for the next row, whichever comes first, in the way that costs least and wakes in time.
@@ -302,20 +257,14 @@ impl Sender {
 }
 
 impl Ledger {
-    fn begin(&mut self, ticket: u64, row: Option<u64>, line: u64, from: Instant, (key, value): (&[u8], &[u8])) {
-        self.number += 1;
-        self.order.record_submitted(key, self.number);
+    fn begin(&mut self, ticket: u64, row: u64, line: u64, from: Instant, (key, value): (&[u8], &[u8])) {
         let mut flight = self.spare.pop().unwrap_or_default();
         flight.key.clear();
         flight.key.extend_from_slice(key);
         flight.value.clear();
         flight.value.extend_from_slice(value);
-        self.flights.insert(ticket, Flight { number: self.number, row, line, from, ..flight });
-        if row.is_some() {
-            self.tally.writes += 1;
-        } else {
-            self.tally.repaired += 1;
-        }
+        self.flights.insert(ticket, Flight { row, line, from, ..flight });
+        self.tally.writes += 1;
     }
 
     /// Counts a write that the client did not even take.
@@ -328,51 +277,37 @@ impl Ledger {
 
     fn complete(&mut self, completion: &Completion<'_>, watcher: &mut dyn Watcher) {
         let Some(flight) = self.flights.remove(&completion.ticket.0) else { return };
-        if matches!(&completion.outcome, Outcome::Refused(by) if by.code == RefusalCode::Overload) {
-            return self.overtaken.push_back(flight);
+        let is_acknowledged = self.count(&flight, &completion.outcome, watcher);
+        if !is_acknowledged {
+            self.tally.record_failed_wait(flight.from, clock::now());
         }
-        let index = self.count(&flight, &completion.outcome, watcher);
-        let again = self.order.record_ended(&flight.key, flight.number, &flight.value, index);
-        if let Some(value) = again {
-            self.repairs.push_back((flight.key.clone(), value));
-        }
-        if let Some(row) = flight.row {
-            if index.is_none() {
-                self.tally.record_failed_wait(flight.from, clock::now());
-            }
-            self.tally.rows_acknowledged += self.rows.end_write(row, index.is_some());
-        }
+        self.tally.rows_acknowledged += self.rows.end_write(flight.row, is_acknowledged);
         self.spare.push(flight);
     }
 
-    /// Counts an outcome; returns where in the log the write is, if it is there.
-    fn count(&mut self, flight: &Flight, outcome: &Outcome<'_>, watcher: &mut dyn Watcher) -> Option<LogIndex> {
-        let place = || match flight.row {
-            Some(_) => format!("row {}, key {}", flight.line, shown(&flight.key)),
-            None => format!("key {}, rewritten after a retry", shown(&flight.key)),
-        };
+    /// Counts an outcome; returns whether the write is acknowledged.
+    fn count(&mut self, flight: &Flight, outcome: &Outcome<'_>, watcher: &mut dyn Watcher) -> bool {
+        let place = || format!("row {}, key {}", flight.line, shown(&flight.key));
         match outcome {
             Outcome::Done { answer: Answer::Error(text), .. } => {
                 self.tally.record_error(|| format!("{}: {}", place(), String::from_utf8_lossy(&reword(text))));
-                None
+                false
             }
             Outcome::Done { token, .. } | Outcome::Accepted { token } => {
-                if flight.row.is_some() {
-                    self.tally.record_acknowledged(flight.from, clock::now());
-                }
+                self.tally.record_acknowledged(flight.from, clock::now());
                 watcher.acknowledged(&flight.key, &flight.value, token);
-                Some(token.index)
+                true
             }
             Outcome::Refused(by) => {
                 self.tally.record_error(|| format!("{}: {}", place(), by.text));
-                None
+                false
             }
             Outcome::Unknown(cause) => {
                 self.tally.record_unknown(|| format!("{}: outcome unknown: {cause}", place()));
-                None
+                false
             }
             // It was not requested.
-            Outcome::Status { .. } => None,
+            Outcome::Status { .. } => false,
         }
     }
 }

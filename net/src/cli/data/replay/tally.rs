@@ -31,8 +31,6 @@ pub struct Tally {
     pub errors: u64,
     /// Writes whose outcome is unknown.
     pub unknown: u64,
-    /// Values written again, because a retry had put an older one behind them.
-    pub repaired: u64,
     /// Attempts that a node refused because it was overloaded.
     pub overloads: u64,
     problems: Vec<String>,
@@ -78,7 +76,6 @@ impl Tally {
             acknowledged: 0,
             errors: 0,
             unknown: 0,
-            repaired: 0,
             overloads: 0,
             problems: Vec::new(),
             started: now,
@@ -197,12 +194,6 @@ impl Tally {
             grouped(rounded(self.per_second())),
             self.elapsed().as_secs_f64(),
         );
-        if self.repaired > 0 {
-            out.push_str(&format!(
-                "rewritten     {} values, to restore their order after a retry\n",
-                grouped(self.repaired)
-            ));
-        }
         out
     }
 
@@ -220,7 +211,6 @@ impl Tally {
             "errors": self.errors,
             "unknown": self.unknown,
             "overloads": self.overloads,
-            "repaired": self.repaired,
             "seconds": self.elapsed().as_secs_f64(),
             "writes_per_second": self.per_second(),
             "p50_us": of(|latency| latency.p50_ns),

@@ -179,10 +179,10 @@ impl Batcher {
 }
 
 impl Session {
-    /// Reads the answer to [`lane::open_session`]; `None` unless it offers lanes.
+    /// Reads the answer to [`lane::open_session`].
     fn open(answer: Answer<'_>, requested_at: Instant) -> Option<Self> {
         let Answer::Bulk(name) = answer else { return None };
-        let opened_ms = session_of(name).filter(|_| lane::is_offered(name))?;
+        let opened_ms = session_of(name)?;
         let deadline = LogTime(opened_ms.saturating_mul(1_000_000)).after(SESSION_NS);
         // Other users must not be able to guess the name.
         let mut lane = name.to_vec();

@@ -58,8 +58,6 @@ mod tests {
     use std::sync::mpsc;
     use std::time::{Duration, Instant};
 
-    use quorate_engine::feature::FeatureVersion;
-    use quorate_engine::machine::extension::transaction::Transaction;
     use redis::{Connection, PushKind, Value};
 
     use super::example;
@@ -171,13 +169,5 @@ mod tests {
         expect(other, "EXAMPLE.SWAP k fifth 0", "fourth");
         expect(own, "LEASE.GRANT k holder PX 600000", "token");
         expect(other, "EXAMPLE.SWAP k v 0", "FENCED");
-    }
-
-    #[test]
-    fn its_version_also_gates_a_transaction_around_it() {
-        example::enable();
-        let mut transaction = Transaction::default();
-        transaction.push(&example::swap(b"k", b"v", 0).command());
-        assert_eq!(transaction.build().command().min_version(), FeatureVersion::V3);
     }
 }

@@ -51,7 +51,7 @@ fn read(cx: &mut Context<'_>, args: Args<'_>) -> Served {
         return Ok(());
     }
     let (start, (options, block)) = (start(&args[1])?, options?);
-    cx.env().check_feed()?;
+    cx.env().check_started()?;
     let read = Read::new(start, options, cx.table());
     cx.read_feed(read, block);
     Ok(())

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use quorate_engine::cold::ColdCollect;
 use quorate_engine::control::state::MachineStatus;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::machine::command::Command;
 use quorate_engine::machine::custom::journal::{self, Switch};
 use quorate_engine::machine::custom::{Call, InstanceCounts, Maintenance, SnapshotPart};
@@ -109,9 +108,7 @@ static ROWS: &[CommandRow] = &[
 ];
 
 fn current(cx: &Context<'_>) -> Result<Arc<MachineStatus>, PlanError> {
-    let env = cx.env();
-    let status = env.shared.exchange.machines.read(Clone::clone);
-    status.ok_or_else(|| PlanError::below_version(FeatureVersion::V3, env.own.is_none()))
+    cx.env().shared.exchange.machines.read(Clone::clone).ok_or(PlanError::Starting)
 }
 
 fn status(cx: &mut Context<'_>, _: Args<'_>) -> Served {
@@ -127,15 +124,7 @@ fn activate(cx: &mut Context<'_>, args: Args<'_>) -> Served {
         4 if let Some(version) = parse(&args[3]) => Some(version),
         _ => return Err("ERR syntax error; use MACHINE ACTIVATE machine [version]".into()),
     };
-    let (name, env) = (machine_name(&args[2])?, cx.env());
-    let operation = status.activate(name, version)?;
-    // Its calls would be refused, and an activation cannot be undone.
-    let newest = || status.nodes.values().filter_map(|machines| Some(machines.get(name)?.1)).max();
-    if env.shared.feature_version() < FeatureVersion::V6
-        && version.or_else(newest).is_some_and(|version| env.facts.engine.machines().has_maps(name, version))
-    {
-        return Err(PlanError::below_version(FeatureVersion::V6, false).into());
-    }
+    let operation = status.activate(machine_name(&args[2])?, version)?;
     cx.submit_to_core(Finish::Render(Shape::Done), vec![operation]);
     Ok(())
 }

@@ -243,7 +243,7 @@ fn timed<T>(work: impl FnOnce() -> T) -> T {
 
 fn plan_eval(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     keys_of(request.args)?;
-    let route = match parts.checked_database()? {
+    let route = match parts.database {
         Some(database) => database.prefix(),
         None => &parts.scripting.route[..],
     };

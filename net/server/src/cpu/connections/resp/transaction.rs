@@ -331,7 +331,6 @@ impl TransactionState {
         context: &Context,
         parts: &mut Parts,
     ) -> Result<(), PlanError> {
-        parts.check_extensions()?;
         self.reserve(args, (self.queue.commands.len() + 1, LARGE_COMMANDS_MAX))?;
         if self.queue.commands.is_empty() {
             self.queue.draft.wall_now_ns = context.wall_now_ns;

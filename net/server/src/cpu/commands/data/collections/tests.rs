@@ -1,7 +1,6 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::slots::SlotMap;
 use quorate_resp::plan::Context;
 use quorate_resp::table::CommandRow;
@@ -23,15 +22,11 @@ fn redis_command(line: &str) -> Vec<u8> {
     redis::Cmd::new().arg(line.split(' ').collect::<Vec<_>>()).get_packed_command()
 }
 
-fn planned_at(version: FeatureVersion, line: &str) -> Result<(Plan, Parts), String> {
+fn planned(line: &str) -> Result<(Plan, Parts), String> {
     let context = Context { map: SlotMap::new(4).unwrap(), wall_now_ns: 0, random: 7 };
-    let mut parts = Parts::for_version(version);
+    let mut parts = Parts::default();
     let plan = with_request(line, |row, args| row.plan(args, &context, &mut parts));
     Ok((plan.map_err(|error| error.to_string())?, parts))
-}
-
-fn planned(line: &str) -> Result<(Plan, Parts), String> {
-    planned_at(FeatureVersion::V3, line)
 }
 
 /// Returns each part as `LOG READ` shows it.
@@ -68,9 +63,8 @@ fn only_blocking_pops_may_span_slots() {
 fn what_cannot_be_planned_says_why() {
     let too_many = format!("SUNION m{}", " m".repeat(ELEMENTS_MAX));
     assert!(planned(too_many.strip_suffix(" m").unwrap()).is_ok());
-    let [long, too_long] = [ELEMENTS_MAX + 1, 4 * ELEMENTS_MAX].map(|count| format!("SADD s{}", " m".repeat(count)));
-    assert!(planned_at(FeatureVersion::V6, too_long.strip_suffix(" m").unwrap()).is_ok());
-    assert!(planned_at(FeatureVersion::V5, &long).unwrap_err().contains("feature version 6"));
+    let too_long = format!("SADD s{}", " m".repeat(4 * ELEMENTS_MAX));
+    assert!(planned(too_long.strip_suffix(" m").unwrap()).is_ok());
     for (line, part) in [
         (too_many.as_str(), "at most 131072 arguments"),
         (too_long.as_str(), "at most 524288 arguments"),
@@ -84,13 +78,12 @@ fn what_cannot_be_planned_says_why() {
     ] {
         assert!(planned(line).unwrap_err().contains(part), "{line:.40}");
     }
-    assert!(planned_at(FeatureVersion::V2, "LLEN l").unwrap_err().contains("feature version 3"));
 }
 
 #[test]
 fn only_numbered_logs_are_change_streams() {
     for name in ["log:0", "log:12:", "log:3:match:"] {
-        assert_eq!(planned_at(FeatureVersion::V1, &format!("XRANGE {name} - +")).unwrap().0, Plan::Elsewhere);
+        assert_eq!(planned(&format!("XRANGE {name} - +")).unwrap().0, Plan::Elsewhere);
     }
     for name in ["log", "log:", "log:app", "log:3x", "log::3"] {
         assert_eq!(planned(&format!("XREAD STREAMS {name} 0")).unwrap().1.len(), 1, "{name}");

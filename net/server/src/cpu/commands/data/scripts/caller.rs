@@ -10,7 +10,7 @@ const MARK: &[u8] = b" ";
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Caller<'a> {
-    /// That of a standalone connection. It needs feature version 4.
+    /// That of a standalone connection.
     pub(super) database: Option<Database>,
     /// The user's name and rules; empty for `default`.
     pub(super) user: &'a [u8],

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use quorate_client::wire::Audience;
 use quorate_engine::Level;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::Slot;
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::Command;
@@ -50,8 +49,7 @@ const NO_SLOT: &str = "ERR KEYS and SCAN in a script see one slot; declare a key
 
 thread_local! {
     static SCRATCH: RefCell<Scratch> = RefCell::new(Scratch {
-        // The engine refuses a call that the cluster's version lacks.
-        parts: Parts::for_version(FeatureVersion::V4),
+parts: Parts::default(),
         prefixer: Prefixer::default(),
         answers: Vec::new(),
         callers: HashMap::new(),

@@ -111,7 +111,7 @@ impl Summary {
         let (Self::All { channels, .. } | Self::Replies(channels)) = &mut summary;
         channels.sort_unstable();
         if let Self::All { channels, .. } = &mut summary {
-            // From feature version 5, a channel has a row for each node.
+            // A channel has a row for each node.
             channels.dedup_by(|next, kept| {
                 let is_same = next.0 == kept.0;
                 if is_same {
