@@ -40,7 +40,6 @@ pub mod http;
 pub(crate) mod inherit;
 mod nearest;
 mod note;
-pub(crate) mod registry;
 pub(crate) mod security;
 mod standalone;
 
@@ -55,7 +54,7 @@ pub use settings::{Note, PeerSettings, Settings, SinkSettings};
 pub use types::{CpuPlan, DatabaseAddress, Door, Durability, Endpoint, Io, Poll, Secret, SinkMode};
 
 use file::FileLayer;
-use keys::{KeyPath, PEERS_MAX};
+use keys::{KEYS, PEERS_MAX};
 use quorate_engine::cold::ColdSort as _;
 use quorate_engine::flat::FlatMap;
 use source::SourceText;
@@ -122,7 +121,7 @@ pub enum FlagTarget {
     Peer,
 }
 
-type Entries = FlatMap<KeyPath, Entry>;
+type Entries = FlatMap<KeyId, Entry>;
 
 /// The value of a key in the highest layer that sets it.
 #[derive(Clone, Debug)]
@@ -179,19 +178,19 @@ impl Config {
     /// Returns the value of `id` and where it came from. `None` if it was wrong, or has no default and was not given.
     #[must_use]
     pub fn value(&self, id: KeyId) -> Option<(Value, Origin)> {
-        lookup(&self.entries, Key::of(id))
+        lookup(&self.entries, id)
     }
 
     /// Returns where `id` was set, or [`Origin::Default`].
     #[must_use]
     pub fn origin(&self, id: KeyId) -> Origin {
-        self.entries.get(&Key::of(id).path()).map_or(Origin::Default, |entry| entry.origin.clone())
+        self.entries.get(&id).map_or(Origin::Default, |entry| entry.origin.clone())
     }
 
     /// Makes this the configuration of a single node, if it says nothing of a cluster.
     #[doc(hidden)]
     pub fn default_to_single_node(&mut self) {
-        let keys = [KeyId::NodeId, KeyId::Replicas].map(|id| Key::of(id).path());
+        let keys = [KeyId::NodeId, KeyId::Replicas];
         let is_single =
             self.peers.is_empty() && self.errors.is_empty() && keys.iter().all(|key| !self.entries.contains_key(key));
         if is_single && !self.joins() {
@@ -210,9 +209,9 @@ impl Config {
         // Without a limit, cgroup v1 shows nearly 2^63. Under a very low one, an empty node would be short of memory.
         if limit_bytes < 1 << 46 && limit_bytes / 16 * 13 >= log + EMPTY_PROCESS_BYTES {
             let entry = Entry { value: Some(Value::Size(limit_bytes)), origin: Origin::Default };
-            self.entries.entry(registry::NODE_RESIDENT_MAX.path()).or_insert(entry);
+            self.entries.entry(KeyId::NodeResidentMax).or_insert(entry);
         }
-        let limit_bytes = match lookup(&self.entries, &registry::NODE_RESIDENT_MAX) {
+        let limit_bytes = match self.value(KeyId::NodeResidentMax) {
             Some((Value::Size(resident), _)) => resident.min(limit_bytes),
             _ => limit_bytes,
         };
@@ -221,7 +220,7 @@ impl Config {
         let fitting = (limit_bytes.saturating_sub(log + kept_messages + PROCESS_BYTES) / 4 * 3 / MIB).max(16) * MIB;
         if fitting < default {
             let entry = Entry { value: Some(Value::Size(fitting)), origin: Origin::Default };
-            self.entries.insert(Key::of(KeyId::MemoryMax).path(), entry);
+            self.entries.insert(KeyId::MemoryMax, entry);
         }
     }
 
@@ -235,7 +234,7 @@ impl Config {
 
     /// Whether the node gets its id and the cluster's settings from a member.
     fn joins(&self) -> bool {
-        self.inherited.is_some() || self.entries.contains_key(&registry::CLUSTER_JOIN.path())
+        self.inherited.is_some() || self.entries.contains_key(&KeyId::ClusterJoin)
     }
 
     fn from_layer(layer: FileLayer) -> Self {
@@ -259,7 +258,7 @@ impl Config {
                 self.replace_peers(peers.map(|peer| (origin.clone(), peer)).collect());
                 continue;
             }
-            let settable = || registry::all().filter(|key| key.section != keys::PEERS);
+            let settable = || KEYS.iter().filter(|key| key.section != keys::PEERS);
             match settable().find(|key| key.variable() == name) {
                 Some(key) => self.set(key, origin, text),
                 None => {
@@ -295,10 +294,10 @@ impl Config {
             let name = assignment.split(['=', ':', ' ']).next().unwrap_or_default();
             return self.refuse(origin, Problem::NotAnAssignment { found: cut(name) });
         };
-        match registry::find(section, name).filter(|key| key.section != keys::PEERS) {
+        match Key::find(section, name).filter(|key| key.section != keys::PEERS) {
             Some(key) => self.set(key, origin, text),
             None => {
-                let names: Vec<String> = registry::all().map(Key::full_name).collect();
+                let names: Vec<String> = KEYS.iter().map(Key::full_name).collect();
                 let found = format!("{section}.{name}");
                 let nearest = nearest(&found, names.iter().map(String::as_str)).map(str::to_owned);
                 self.refuse(origin, Problem::UnknownName { nearest });
@@ -309,9 +308,9 @@ impl Config {
     fn set(&mut self, key: &'static Key, origin: Origin, text: &str) {
         let read = key.read(&Raw::Bare(text.to_owned()));
         if let Err(problem) = &read {
-            self.refuse(origin.clone(), registry::invalid(key, problem.clone()));
+            self.refuse(origin.clone(), Problem::Value { key, problem: problem.clone() });
         }
-        self.entries.insert(key.path(), Entry { value: read.ok(), origin });
+        self.entries.insert(key.id, Entry { value: read.ok(), origin });
     }
 
     fn replace_peers(&mut self, peers: Vec<(Origin, &str)>) {
@@ -332,7 +331,7 @@ impl Config {
                 if let Err(problem) = &read {
                     self.refuse(origin.clone(), problem.clone());
                 }
-                entries.insert(key.path(), Entry { value: read.ok(), origin: origin.clone() });
+                entries.insert(key.id, Entry { value: read.ok(), origin: origin.clone() });
             }
             self.peers.push(PeerEntries { entries, origin });
         }
@@ -345,15 +344,15 @@ impl Config {
 
 impl PeerEntries {
     fn value(&self, id: KeyId) -> Option<(Value, Origin)> {
-        lookup(&self.entries, Key::of(id))
+        lookup(&self.entries, id)
     }
 }
 
 /// Returns the configured value, or else the default.
-fn lookup(entries: &Entries, key: &Key) -> Option<(Value, Origin)> {
-    match entries.get(&key.path()) {
+fn lookup(entries: &Entries, id: KeyId) -> Option<(Value, Origin)> {
+    match entries.get(&id) {
         Some(entry) => Some((entry.value.clone()?, entry.origin.clone())),
-        None => Some((key.default_value()?, Origin::Default)),
+        None => Some((Key::of(id).default_value()?, Origin::Default)),
     }
 }
 

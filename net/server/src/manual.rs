@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::{env, fs};
 
-use crate::config::keys::{Fallback, Key, PEERS, SECTIONS};
-use crate::config::registry;
+use crate::config::keys::{Fallback, KEYS, Key, PEERS, SECTIONS};
 use crate::cpu::commands::CATALOG;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
@@ -61,7 +60,7 @@ fn configuration_reference_is_current() {
         let (initial, rest) = help.split_at(1);
         page += &format!("\n## `{title}`\n\n{}{}.\n\n", initial.to_uppercase(), escape(rest));
         page += "| Key | Description | Default | Allowed |\n|---|---|---|---|\n";
-        page.extend(registry::all().filter(|key| key.section == section).map(key_row));
+        page.extend(KEYS.iter().filter(|key| key.section == section).map(key_row));
     }
     assert_current("docs/configuration.md", &page);
 }

@@ -13,7 +13,7 @@ use super::keys::{ENTRY_OVERHEAD, Fallback, KEYS, Key, KeyId, LOG_SHARE, PEERS, 
 use super::security::{self, Protection};
 use super::types::{Door, Endpoint};
 use super::value::{Raw, Value, cut};
-use super::{Config, PeerEntries, http, lookup, registry, standalone};
+use super::{Config, PeerEntries, http, standalone};
 
 /// Returns all conflicts and missing keys.
 pub(super) fn check(config: &Config) -> Vec<ConfigError> {
@@ -36,8 +36,8 @@ pub(super) fn check(config: &Config) -> Vec<ConfigError> {
     security::check(config, &mut errors);
     http::check(config, &mut errors);
     standalone::check(config, &mut errors);
-    if let Some((Value::Flag(true), origin)) = lookup(&config.entries, &registry::LISTEN_SHARED_MEMORY)
-        && !(cfg!(target_os = "linux") && config.entries.contains_key(&Key::of(KeyId::ListenUnix).path()))
+    if let Some((Value::Flag(true), origin)) = config.value(KeyId::ListenSharedMemory)
+        && !(cfg!(target_os = "linux") && config.entries.contains_key(&KeyId::ListenUnix))
     {
         errors.push(ConfigError { origin, problem: Problem::Conflict(Conflict::SharedMemoryUnavailable) });
     }
@@ -45,7 +45,7 @@ pub(super) fn check(config: &Config) -> Vec<ConfigError> {
 }
 
 fn check_join(config: &Config, errors: &mut Vec<ConfigError>) {
-    let Some((Value::Patterns(seeds), origin)) = lookup(&config.entries, &registry::CLUSTER_JOIN) else { return };
+    let Some((Value::Patterns(seeds), origin)) = config.value(KeyId::ClusterJoin) else { return };
     if !config.peers.is_empty() || config.origin(KeyId::Core) != Origin::Default {
         push(errors, origin.clone(), Conflict::JoinWithPeers);
     }
@@ -56,7 +56,7 @@ fn check_join(config: &Config, errors: &mut Vec<ConfigError>) {
 }
 
 fn check_leaders(config: &Config, errors: &mut Vec<ConfigError>) {
-    let Some((Value::Patterns(names), origin)) = lookup(&config.entries, &registry::BALANCE_LEADERS) else { return };
+    let Some((Value::Patterns(names), origin)) = config.value(KeyId::BalanceLeaders) else { return };
     for name in names.iter().filter(|name| leader_preference(name).is_none()) {
         push(errors, origin.clone(), Conflict::LeaderPreference { found: cut(name) });
     }
@@ -68,7 +68,7 @@ pub(super) fn leader_preference(name: &str) -> Option<Preference> {
         return name.parse().ok().filter(|id| *id > 0).map(|id| Preference::Node(NodeId(id)));
     }
     let zone = name.strip_prefix("zone:").unwrap_or(name);
-    registry::NODE_ZONE.read(&Raw::Text(zone.to_owned())).is_ok().then(|| Preference::Zone(zone.to_owned()))
+    Key::of(KeyId::NodeZone).read(&Raw::Text(zone.to_owned())).is_ok().then(|| Preference::Zone(zone.to_owned()))
 }
 
 fn check_sink(config: &Config, errors: &mut Vec<ConfigError>) {
@@ -78,11 +78,11 @@ fn check_sink(config: &Config, errors: &mut Vec<ConfigError>) {
     if has_tables && !has_server {
         push(errors, config.origin(KeyId::SinkTables), Conflict::TablesWithoutServer);
     }
-    if let Some((_, origin)) = lookup(&config.entries, &registry::SINK_READ_THROUGH).filter(|_| !has_server) {
+    if let Some((_, origin)) = config.value(KeyId::SinkReadThrough).filter(|_| !has_server) {
         push(errors, origin, Conflict::ReadThroughWithoutServer);
     }
-    if let Some((Value::Patterns(read_only), origin)) = lookup(&config.entries, &registry::SINK_READ_ONLY) {
-        let cached = lookup(&config.entries, &registry::SINK_READ_THROUGH);
+    if let Some((Value::Patterns(read_only), origin)) = config.value(KeyId::SinkReadOnly) {
+        let cached = config.value(KeyId::SinkReadThrough);
         if !matches!(cached, Some((Value::Patterns(cached), _)) if read_only.iter().all(|it| cached.contains(it))) {
             push(errors, origin, Conflict::ReadOnlyWithoutReadThrough);
         }
@@ -138,7 +138,7 @@ fn check_core(config: &Config, errors: &mut Vec<ConfigError>) {
 
 /// Returns W, which defaults to a majority.
 pub(super) fn write_quorum(config: &Config) -> Option<(u64, Origin)> {
-    match config.entries.get(&Key::of(KeyId::WriteQuorum).path()) {
+    match config.entries.get(&KeyId::WriteQuorum) {
         Some(_) => count(config, KeyId::WriteQuorum),
         None => count(config, KeyId::Replicas).map(|(replicas, _)| (replicas / 2 + 1, Origin::Default)),
     }
@@ -176,9 +176,9 @@ fn check_missing(config: &Config, errors: &mut Vec<ConfigError>) {
             errors.push(ConfigError { origin, problem: Problem::Missing { key, what_to_write } });
         };
         if key.section == PEERS {
-            let without = config.peers.iter().filter(|peer| !peer.entries.contains_key(&key.path()));
+            let without = config.peers.iter().filter(|peer| !peer.entries.contains_key(&key.id));
             without.for_each(|peer| missing(peer.origin.clone()));
-        } else if !config.entries.contains_key(&key.path()) && !config.joins() {
+        } else if !config.entries.contains_key(&key.id) && !config.joins() {
             debug_assert!(SECTIONS.iter().any(|(section, _)| *section == key.section));
             missing(Origin::Default);
         }
@@ -256,7 +256,7 @@ fn check_derived_ports(
     };
     let Some(own_peer) = own(Door::Peer) else { return };
     for (door, key) in [(Door::Resp, KeyId::PeerResp), (Door::Native, KeyId::PeerNative)] {
-        let Some(own_listener) = own(door).filter(|_| !peer.entries.contains_key(&Key::of(key).path())) else {
+        let Some(own_listener) = own(door).filter(|_| !peer.entries.contains_key(&key)) else {
             continue;
         };
         if port_beside(endpoint.port(), own_peer, own_listener).is_none() {
@@ -321,7 +321,7 @@ fn check_listeners(config: &Config, errors: &mut Vec<ConfigError>) {
             push(errors, origin.clone(), Conflict::DoorsOverlap { first, second, cpus });
         }
     }
-    let has_password = config.entries.contains_key(&Key::of(KeyId::Requirepass).path());
+    let has_password = config.entries.contains_key(&KeyId::Requirepass);
     let is_insecure = matches!(config.value(KeyId::Insecure), Some((Value::Flag(true), _)) | None);
     if is_insecure {
         return;

@@ -172,15 +172,6 @@ pub enum Problem {
     /// Conflicting settings.
     #[error(transparent)]
     Conflict(#[from] Conflict),
-    /// An invalid value for a key that has no [`KeyId`](super::KeyId).
-    #[error("`{name}` {problem}")]
-    #[non_exhaustive]
-    NamedValue {
-        /// The key, as `section.name`.
-        name: String,
-        /// Why the value is invalid.
-        problem: ValueProblem,
-    },
 }
 
 /// A conflict between settings that are individually valid.

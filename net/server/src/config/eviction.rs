@@ -1,13 +1,17 @@
 //! `[eviction]`: the keys that make room when memory is short.
 
-use super::registry::EVICTION_KEYS;
+use super::keys::KeyId;
 use super::settings::Settings;
 use super::value::Value;
 
 impl Settings {
     /// Returns the patterns of the keys that may be evicted; none if eviction is off.
     pub(crate) fn eviction_keys(&self) -> &[String] {
-        if let Some(Value::Patterns(patterns)) = self.named(&EVICTION_KEYS) { patterns } else { self.read_through() }
+        if let Some(Value::Patterns(patterns)) = self.value(KeyId::EvictionKeys) {
+            patterns
+        } else {
+            self.read_through()
+        }
     }
 
     /// Returns the nearest of Redis's policies. Job queues ask for `noeviction`, to learn whether their own keys are safe. A key

@@ -12,11 +12,11 @@ use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
 use super::error::{ConfigError, KeyHint, Origin, Problem};
-use super::keys::{FILE_BYTES_MAX, PEERS, PEERS_MAX, SECTIONS};
+use super::keys::{FILE_BYTES_MAX, KEYS, Key, PEERS, PEERS_MAX, SECTIONS};
 use super::nearest::nearest;
 use super::source::SourceText;
 use super::value::{Raw, cut};
-use super::{Entries, Entry, PeerEntries, registry};
+use super::{Entries, Entry, PeerEntries};
 
 /// The entries and errors of a configuration file.
 #[derive(Debug, Default)]
@@ -147,7 +147,7 @@ impl Reader<'_> {
     fn read_section(&mut self, section: &'static str, table: &DeTable<'_>) -> Entries {
         let mut entries = Entries::new();
         for (name, value) in table {
-            let Some(key) = registry::find(section, name.get_ref()) else {
+            let Some(key) = Key::find(section, name.get_ref()) else {
                 if self.layer.errors.len() >= ERRORS_KEPT_MAX {
                     self.layer.omitted += 1;
                     continue;
@@ -155,11 +155,11 @@ impl Reader<'_> {
                 self.refuse(name, unknown_key(section, name.get_ref()));
                 continue;
             };
-            let read = key.read(&raw(value.get_ref())).map_err(|problem| registry::invalid(key, problem));
+            let read = key.read(&raw(value.get_ref())).map_err(|problem| Problem::Value { key, problem });
             if let Err(problem) = &read {
                 self.refuse(value, problem.clone());
             }
-            entries.insert(key.path(), Entry { value: read.ok(), origin: self.origin(value) });
+            entries.insert(key.id, Entry { value: read.ok(), origin: self.origin(value) });
         }
         entries
     }
@@ -179,20 +179,20 @@ fn unknown_at_root(found: &str, value: &DeValue<'_>) -> Problem {
         let sections = SECTIONS.iter().map(|(section, _)| *section).chain([PEERS]);
         return Problem::UnknownSection { found: shown(found), nearest: nearest(found, sections) };
     }
-    let section = registry::all().find(|key| key.name == found).map(|key| key.section);
+    let section = KEYS.iter().find(|key| key.name == found).map(|key| key.section);
     Problem::OutsideSection { found: shown(found), section }
 }
 
 /// Builds the error for an unknown key. It suggests a similar key, or else lists the section's keys.
 pub(super) fn unknown_key(section: &'static str, found: &str) -> Problem {
-    let own = || registry::all().filter(|key| key.section == section).map(|key| key.name);
-    let elsewhere = registry::all().find(|key| key.name == found);
+    let own = || KEYS.iter().filter(|key| key.section == section).map(|key| key.name);
+    let elsewhere = KEYS.iter().find(|key| key.name == found);
     let hint = match (elsewhere, nearest(found, own())) {
         (Some(key), _) => KeyHint::Elsewhere { section: key.section, key: key.name },
         (None, Some(name)) => KeyHint::Nearest(name),
-        (None, None) => match nearest(found, registry::all().map(|key| key.name)) {
+        (None, None) => match nearest(found, KEYS.iter().map(|key| key.name)) {
             Some(name) => {
-                let key = registry::all().find(|key| key.name == name).expect("the name comes from the table");
+                let key = KEYS.iter().find(|key| key.name == name).expect("the name comes from the table");
                 KeyHint::Elsewhere { section: key.section, key: key.name }
             }
             None => KeyHint::Listed(own().collect()),

@@ -3,8 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::error::{ConfigError, Conflict, Problem};
-use super::keys::{Key, KeyId};
-use super::registry::{HTTP_ANONYMOUS, HTTP_ORIGINS, HTTP_READERS_MAX, LISTEN_HTTP};
+use super::keys::KeyId;
 use super::value::{Value, cut};
 use super::{Config, Entries, lookup};
 
@@ -20,12 +19,13 @@ pub struct HttpSettings {
 impl HttpSettings {
     pub(super) fn of(entries: &Entries) -> Option<Self> {
         let value = |key| lookup(entries, key).map(|(value, _)| value);
-        let (Value::Address(address), Value::Count(readers_max)) = (value(&LISTEN_HTTP)?, value(&HTTP_READERS_MAX)?)
+        let (Value::Address(address), Value::Count(readers_max)) =
+            (value(KeyId::ListenHttp)?, value(KeyId::HttpReadersMax)?)
         else {
             return None;
         };
-        let origins = if let Some(Value::Patterns(origins)) = value(&HTTP_ORIGINS) { origins } else { Vec::new() };
-        let allows_anonymous = value(&HTTP_ANONYMOUS) == Some(Value::Flag(true));
+        let origins = if let Some(Value::Patterns(origins)) = value(KeyId::HttpOrigins) { origins } else { Vec::new() };
+        let allows_anonymous = value(KeyId::HttpAnonymous) == Some(Value::Flag(true));
         Some(Self { address, readers_max: usize::try_from(readers_max).ok()?, allows_anonymous, origins })
     }
 
@@ -65,14 +65,14 @@ pub fn is_origin(text: &str) -> bool {
 
 pub(super) fn check(config: &Config, errors: &mut Vec<ConfigError>) {
     let mut refuse = |origin, conflict| errors.push(ConfigError { origin, problem: Problem::Conflict(conflict) });
-    if let Some((Value::Address(address), at)) = lookup(&config.entries, &LISTEN_HTTP)
+    if let Some((Value::Address(address), at)) = config.value(KeyId::ListenHttp)
         && !address.ip().is_loopback()
-        && !config.entries.contains_key(&Key::of(KeyId::Requirepass).path())
+        && !config.entries.contains_key(&KeyId::Requirepass)
         && matches!(config.value(KeyId::Insecure), Some((Value::Flag(false), _)))
     {
         refuse(at, Conflict::HttpUnprotected { address: address.to_string() });
     }
-    if let Some((Value::Patterns(origins), at)) = lookup(&config.entries, &HTTP_ORIGINS) {
+    if let Some((Value::Patterns(origins), at)) = config.value(KeyId::HttpOrigins) {
         for origin in origins.iter().filter(|origin| !is_origin(origin)) {
             // It may be a URL with a password.
             refuse(at.clone(), Conflict::HttpOrigin { found: cut(origin.rsplit('@').next().unwrap_or_default()) });

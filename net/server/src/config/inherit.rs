@@ -4,10 +4,10 @@ use quorate_engine::ids::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::file::FileLayer;
-use super::keys::{Key, KeyId};
+use super::keys::{KEYS, Key, KeyId};
 use super::types::DatabaseAddress;
 use super::value::Value;
-use super::{Config, ConfigErrors, Entries, Entry, Origin, lookup, registry};
+use super::{Config, ConfigErrors, Entries, Entry, Origin, lookup};
 
 /// The keys that must be equal on all nodes.
 const EQUAL: [KeyId; 7] = [
@@ -46,13 +46,13 @@ pub(crate) enum InheritError {
 impl SharedSettings {
     pub(super) fn new(entries: &Entries, founders: Vec<NodeId>, first_voters: Vec<NodeId>) -> Self {
         let (mut text, mut credentials) = (String::new(), Vec::new());
-        for key in registry::all() {
-            let Some(value) = entries.get(&key.path()).and_then(|entry| entry.value.as_ref()) else { continue };
+        for key in KEYS.iter() {
+            let Some(value) = entries.get(&key.id).and_then(|entry| entry.value.as_ref()) else { continue };
             match value {
                 // Each node has its own file.
                 Value::Database(DatabaseAddress::Redb(_)) => text.push_str("sink.database = \"redb\"\n"),
                 Value::Database(_) => credentials.push(key.full_name()),
-                _ if key == Key::of(KeyId::Requirepass) => credentials.push(key.full_name()),
+                _ if key.id == KeyId::Requirepass => credentials.push(key.full_name()),
                 _ if is_inherited(key) => text.push_str(&format!("{} = {}\n", key.full_name(), value.to_toml())),
                 _ => {}
             }
@@ -61,44 +61,39 @@ impl SharedSettings {
     }
 
     pub(crate) fn cluster_id(&self) -> Option<Value> {
-        lookup(&self.entries(), Key::of(KeyId::ClusterId)).map(|(id, _)| id)
+        lookup(&self.entries(), KeyId::ClusterId).map(|(id, _)| id)
     }
 
     /// Checks a node's own settings before it first joins.
     pub(super) fn check(&self, own: &Entries) -> Result<(), InheritError> {
         let theirs = Config { entries: self.entries(), ..Config::default() };
-        for key in EQUAL.into_iter().map(Key::of).chain([
-            &registry::SINK_READ_THROUGH,
-            &registry::SINK_READ_ONLY,
-            &registry::SINK_EXPIRE_ROWS,
-        ]) {
-            let derived = (key == Key::of(KeyId::WriteQuorum)).then(|| super::check::write_quorum(&theirs)).flatten();
-            let theirs = derived.map(|(count, _)| Value::Count(count)).or(lookup(&theirs.entries, key).map(|it| it.0));
-            if let Some(own) = own.get(&key.path()).and_then(|entry| entry.value.as_ref())
+        for key in
+            EQUAL.into_iter().chain([KeyId::SinkReadThrough, KeyId::SinkReadOnly, KeyId::SinkExpireRows]).map(Key::of)
+        {
+            let derived = (key.id == KeyId::WriteQuorum).then(|| super::check::write_quorum(&theirs)).flatten();
+            let theirs = derived.map(|(count, _)| Value::Count(count)).or(theirs.value(key.id).map(|it| it.0));
+            if let Some(own) = own.get(&key.id).and_then(|entry| entry.value.as_ref())
                 && Some(own) != theirs.as_ref()
             {
                 let theirs = theirs.map_or("not set".to_owned(), |value| value.to_toml());
                 return Err(InheritError::Differs { key: key.full_name(), own: own.to_toml(), theirs });
             }
         }
-        let is_missing = |key: &&Key| self.credentials.contains(&key.full_name()) && !own.contains_key(&key.path());
-        registry::all().find(is_missing).map_or(Ok(()), |key| Err(InheritError::Credential(key.full_name())))
+        let is_missing = |key: &&Key| self.credentials.contains(&key.full_name()) && !own.contains_key(&key.id);
+        KEYS.iter().find(is_missing).map_or(Ok(()), |key| Err(InheritError::Credential(key.full_name())))
     }
 
     /// Returns the configuration of a node with the settings `own`, and those that it has been `assigned`.
     pub(super) fn under(&self, own: &Entries, assigned: [(KeyId, Value); 2]) -> Config {
         let mut entries = self.entries();
         // A bare start has assumed one replica.
-        let is_assumed =
-            |path, entry: &Entry| path == Key::of(KeyId::Replicas).path() && entry.origin == Origin::Default;
-        entries.extend(own.clone().into_iter().filter(|(path, entry)| !is_assumed(*path, entry)));
-        entries.extend(
-            assigned.map(|(id, value)| (Key::of(id).path(), Entry { value: Some(value), origin: Origin::Default })),
-        );
+        let is_assumed = |id, entry: &Entry| id == KeyId::Replicas && entry.origin == Origin::Default;
+        entries.extend(own.clone().into_iter().filter(|(id, entry)| !is_assumed(*id, entry)));
+        entries.extend(assigned.map(|(id, value)| (id, Entry { value: Some(value), origin: Origin::Default })));
         Config { entries, inherited: Some(self.clone()), ..Config::default() }
     }
 
-    /// Leaves out the keys of a later release.
+    /// Leaves out the keys that only another release has.
     fn entries(&self) -> Entries {
         let mut entries = FileLayer::parse("the cluster's settings", sections(&self.text)).entries;
         entries.retain(|_, entry| entry.value.is_some());
@@ -108,7 +103,8 @@ impl SharedSettings {
 
 fn is_inherited(key: &Key) -> bool {
     ["balance", "clients", "eviction", "limits", "reads", "replication", "sink"].contains(&key.section)
-        || EQUAL.into_iter().chain([KeyId::Durability]).any(|id| key == Key::of(id))
+        || EQUAL.contains(&key.id)
+        || key.id == KeyId::Durability
 }
 
 /// Puts lines of `SECTION.KEY = VALUE` under their headers.
@@ -153,11 +149,18 @@ mod tests {
             (member.cluster(), member.reads_any(), member.core_nodes())
         );
         assert_eq!(
-            (joined.durability(), joined.limits().value_bytes_max, joined.limits().key_bytes_max),
+            (joined.node().durability.name(), joined.limits().value_bytes_max, joined.limits().key_bytes_max),
             ("sync", 2 << 20, 1 << 10)
         );
         assert_eq!((joined.node().id, joined.node().cpus.count()), (NodeId(7), 1));
         assert_eq!(joined.sink().unwrap().database, DatabaseAddress::Redb("quorate-port-7600/keys.redb".into()));
+    }
+
+    #[test]
+    fn a_key_of_another_release_is_not_inherited() {
+        let text = "cluster.replicas = 1\nclients.resend = false\nclients.ordered = true\n".to_owned();
+        let shared = SharedSettings { text, ..settings(MEMBER).shared() };
+        assert!(joiner("", "").inherit(NodeId(7), &shared).unwrap().are_clients_ordered());
     }
 
     #[test]

@@ -1,74 +1,20 @@
 //! The table of configuration keys, with the name, type, default, range and help text of each.
 //!
-//! Validation of every layer, spelling suggestions, `config print` and `config schema` all use this table. [`KeyId`] is
-//! closed, so further keys are registered by name in the private `registry` module.
+//! To add a key, give it a row in [`KEYS`] and read it with `Settings::value`. The file, the environment, `--set`, spelling
+//! suggestions and `quorate config` all use that table. A new section also needs a row in [`SECTIONS`].
 //!
 //! # Time and units
-//! Sizes are bytes, durations are [`Duration`]; both are written with their unit. All ranges are inclusive.
+//! Sizes are bytes, durations are [`Duration`](std::time::Duration); both are written with their unit. All ranges are inclusive.
 //!
 //! # Bounds
 //! Every key has a range, so anything sized from a setting is bounded.
 
-use std::time::Duration;
+mod table;
+
+pub use table::{KEYS, KeyId};
 
 pub use super::value::Kind;
 use super::value::{Raw, Value, ValueProblem};
-
-/// Identifies a configuration key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[expect(missing_docs, reason = "each variant is described by its row of the table, `Key::help`")]
-pub enum KeyId {
-    ClusterId,
-    Partitions,
-    Replicas,
-    WriteQuorum,
-    NodeId,
-    Core,
-    Cpus,
-    MemoryMax,
-    LogMemory,
-    Poll,
-    Io,
-    DataDir,
-    Cache,
-    Durability,
-    ListenResp,
-    ListenNative,
-    ListenPeer,
-    ListenAdmin,
-    ListenUnix,
-    ListenAdvertise,
-    Requirepass,
-    Insecure,
-    DebugCommands,
-    KeyMax,
-    ValueMax,
-    ArgumentsMax,
-    ClientsMax,
-    PipelineMax,
-    WaitersMax,
-    RequestTimeout,
-    OutputMax,
-    WindowBytes,
-    CopyRate,
-    ReadLease,
-    Suspicion,
-    Repair,
-    ReadsAny,
-    SinkDatabase,
-    SinkKeys,
-    SinkTables,
-    SinkMode,
-    SinkGroup,
-    SinkSync,
-    SinkInterval,
-    PeerId,
-    PeerAddress,
-    PeerCore,
-    PeerResp,
-    PeerNative,
-    PeerUnix,
-}
 
 /// The definition of a configuration key.
 #[derive(Debug, PartialEq, Eq)]
@@ -87,9 +33,6 @@ pub struct Key {
     pub help: &'static str,
 }
 
-/// Section and name of a key.
-pub(super) type KeyPath = (&'static str, &'static str);
-
 /// The default of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fallback {
@@ -107,20 +50,13 @@ impl Key {
     /// Returns the row of `id`.
     #[must_use]
     pub fn of(id: KeyId) -> &'static Self {
-        let key = &KEYS[id as usize];
-        debug_assert_eq!(key.id, id, "the table is in the order of the ids");
-        key
+        &KEYS[id as usize]
     }
 
     /// Returns the row of `section.name`, if there is one.
     #[must_use]
     pub fn find(section: &str, name: &str) -> Option<&'static Self> {
         KEYS.iter().find(|key| key.section == section && key.name == name)
-    }
-
-    /// Returns section and name, which identify a key whether or not it has a [`KeyId`].
-    pub(super) fn path(&self) -> KeyPath {
-        (self.section, self.name)
     }
 
     /// Returns `section.name`, as errors and flags spell it.
@@ -194,412 +130,32 @@ pub const LOG_SHARE: u64 = quorate_engine::config::UNCOMMITTED_SHARE as u64;
 /// What an entry of the log has around its key and value: its header, padding, and the operands of a command.
 pub const ENTRY_OVERHEAD: u64 = quorate_engine::config::ENTRY_OVERHEAD_BYTES as u64;
 
-const KIB: u64 = 1 << 10;
-const MIB: u64 = 1 << 20;
-const GIB: u64 = 1 << 30;
-const TIB: u64 = 1 << 40;
-
-/// A Unix socket's address holds 108 bytes; the longest name in the directory is `/native-15.sock` and a zero byte.
-const UNIX_DIR_BYTES_MAX: usize = 92;
-const PATH_BYTES_MAX: usize = 4095;
-const CORE_DEFAULT: &str = "if no node is marked, the 5, 3 or 1 nodes with the lowest ids";
-
-const fn key(id: KeyId, place: (&'static str, &'static str), kind: Kind, default: Fallback, help: &'static str) -> Key {
-    Key { id, section: place.0, name: place.1, kind, default, help }
-}
-
-/// Every key, in the order of [`KeyId`].
-pub const KEYS: &[Key] = &[
-    key(
-        KeyId::ClusterId,
-        ("cluster", "id"),
-        Kind::Name { len_max: 64 },
-        Fallback::Text("quorate"),
-        "cluster name; nodes with a different name are refused",
-    ),
-    key(
-        KeyId::Partitions,
-        ("cluster", "partitions"),
-        Kind::Count { min: 1, max: 16_384 },
-        Fallback::Text("64"),
-        "number of slot ranges, each with its own log; fixed when the cluster is created",
-    ),
-    key(
-        KeyId::Replicas,
-        ("cluster", "replicas"),
-        Kind::Count { min: 1, max: 7 },
-        Fallback::Text("3"),
-        "replicas of each group; with a majority write quorum, 3 tolerate one lost node and 5 tolerate two; \
-         to change it in a running cluster, use QUORUM CONFIG, which allows up to 15, and leave this key as it is",
-    ),
-    key(
-        KeyId::WriteQuorum,
-        ("cluster", "write_quorum"),
-        Kind::Count { min: 1, max: 7 },
-        Fallback::Derived("a majority of cluster.replicas"),
-        "replicas (W) that must hold a write before it is acknowledged; the write survives W - 1 lost nodes; at \
-         most cluster.replicas; changed with QUORUM CONFIG, like cluster.replicas",
-    ),
-    key(
-        KeyId::NodeId,
-        ("node", "id"),
-        Kind::Count { min: 1, max: 65_535 },
-        Fallback::Required("set a number that is unique in the cluster, like id = 1 under [node]"),
-        "this node's id, unique in the cluster; cluster.join assigns one; without it, peers and cluster.replicas, the node \
-         runs alone",
-    ),
-    key(
-        KeyId::Core,
-        ("node", "core"),
-        Kind::Flag,
-        Fallback::Derived(CORE_DEFAULT),
-        "whether this is one of the 1, 3 or 5 nodes of the consistent core, which assigns leaders and replicas",
-    ),
-    key(
-        KeyId::Cpus,
-        ("node", "cpus"),
-        Kind::Cpus { count_max: CPUS_MAX },
-        Fallback::Text("1"),
-        "number of data threads (unpinned); auto for up to one less than the processors that affinity and cgroup allow; \
-         or a list of CPU numbers (one pinned thread each)",
-    ),
-    key(
-        KeyId::MemoryMax,
-        ("node", "memory_max"),
-        Kind::Size { min: MIB, max: 16 * TIB },
-        Fallback::Text("4 GiB"),
-        "limit on stored data, including writes in flight; writes beyond it get -OOM, deletes are always allowed; \
-         the log and buffers come on top; in a cgroup with a memory limit, the default is lowered to fit",
-    ),
-    key(
-        KeyId::LogMemory,
-        ("node", "log_memory"),
-        Kind::Size { min: 4 * MIB, max: TIB },
-        Fallback::Text("64 MiB"),
-        "log memory, allocated at start and divided among the CPUs; a larger log lets a replica lag further before \
-         it needs a snapshot",
-    ),
-    key(
-        KeyId::Poll,
-        ("node", "poll"),
-        Kind::Choice { words: &["spin", "adaptive", "park"], later: &[] },
-        Fallback::Text("adaptive"),
-        "idle strategy: spin has the lowest latency and uses a whole CPU; adaptive spins, yields, then sleeps; park \
-         sleeps at once",
-    ),
-    key(
-        KeyId::Io,
-        ("node", "io"),
-        Kind::Choice { words: &["auto", "uring", "mio"], later: &[] },
-        Fallback::Text("auto"),
-        "network transport; auto tries io_uring and falls back to mio, and logs its choice at start",
-    ),
-    key(
-        KeyId::DataDir,
-        ("node", "data_dir"),
-        Kind::Path { bytes_max: PATH_BYTES_MAX },
-        Fallback::Derived("quorate-ID in the working directory, where ID is node.id"),
-        "directory for the write-ahead log, the data saved at a clean stop, the core store of a core node, and by default \
-         a redb sink",
-    ),
-    key(
-        KeyId::Cache,
-        ("node", "cache"),
-        Kind::Patterns { len_max: 64 },
-        Fallback::Absent("this node is not a cache"),
-        "key patterns, such as match:*, that make this a cache node: it holds no replicas and caches matching keys on \
-         read, up to node.memory_max; not allowed on core nodes; space-separated in the environment",
-    ),
-    key(
-        KeyId::Durability,
-        ("node", "durability"),
-        Kind::Choice { words: &["memory", "async", "sync"], later: &[] },
-        Fallback::Text("memory"),
-        "where a write is when it is acknowledged: in the memory of a quorum; there, and on its disks soon after (async); \
-         or on its disks (sync)",
-    ),
-    key(
-        KeyId::ListenResp,
-        ("listen", "resp"),
-        Kind::Address,
-        Fallback::Text("127.0.0.1:7400"),
-        "listen address for Redis clients",
-    ),
-    key(
-        KeyId::ListenNative,
-        ("listen", "native"),
-        Kind::Address,
-        Fallback::Text("127.0.0.1:7500"),
-        "listen address for native clients",
-    ),
-    key(
-        KeyId::ListenPeer,
-        ("listen", "peer"),
-        Kind::Address,
-        Fallback::Text("127.0.0.1:7600"),
-        "listen address for other nodes",
-    ),
-    key(
-        KeyId::ListenAdmin,
-        ("listen", "admin"),
-        Kind::Address,
-        Fallback::Text("127.0.0.1:7700"),
-        "listen address for HTTP: the console, /metrics, /healthz, /readyz, /servingz",
-    ),
-    key(
-        KeyId::ListenUnix,
-        ("listen", "unix"),
-        Kind::Path { bytes_max: UNIX_DIR_BYTES_MAX },
-        Fallback::Absent("no Unix sockets"),
-        "a directory for the Unix sockets resp.sock, native.sock and peer.sock, and NAME-CPU.sock for each CPU",
-    ),
-    key(
-        KeyId::ListenAdvertise,
-        ("listen", "advertise"),
-        Kind::Ip,
-        Fallback::Absent("the bound address, or for a wildcard that of the interface which leads to the other nodes"),
-        "what clients and other nodes are told: a host name for all listeners, or an IP address for those bound to a wildcard \
-         such as 0.0.0.0",
-    ),
-    key(
-        KeyId::Requirepass,
-        ("security", "requirepass"),
-        Kind::Secret { bytes_max: 512 },
-        Fallback::Absent("clients connect without a password, from this machine only"),
-        "the cluster's password, for clients and nodes; required to listen beyond loopback",
-    ),
-    key(
-        KeyId::Insecure,
-        ("security", "insecure"),
-        Kind::Flag,
-        Fallback::Text("false"),
-        "allow listening beyond loopback without a password",
-    ),
-    key(
-        KeyId::DebugCommands,
-        ("security", "debug_commands"),
-        Kind::Flag,
-        Fallback::Text("false"),
-        "enable DEBUG commands, which can deliberately corrupt a replica",
-    ),
-    key(
-        KeyId::KeyMax,
-        ("limits", "key_max"),
-        Kind::Size { min: 16, max: MIB },
-        Fallback::Text("64 KiB"),
-        "maximum key size",
-    ),
-    key(
-        KeyId::ValueMax,
-        ("limits", "value_max"),
-        Kind::Size { min: KIB, max: 14 * MIB },
-        Fallback::Text("1 MiB"),
-        "maximum size of a string or hash field, also after APPEND and SETRANGE; with the largest key it must fit \
-         in 1/8 of a CPU's log and in the replication window",
-    ),
-    key(
-        KeyId::ArgumentsMax,
-        ("limits", "arguments_max"),
-        Kind::Count { min: 16, max: MIB },
-        Fallback::Text("1048576"),
-        "maximum arguments of one RESP command",
-    ),
-    key(
-        KeyId::ClientsMax,
-        ("limits", "clients_max"),
-        Kind::Count { min: 1, max: 1_000_000 },
-        Fallback::Text("10000"),
-        "maximum client connections; further ones get an error and are closed",
-    ),
-    key(
-        KeyId::PipelineMax,
-        ("limits", "pipeline_max"),
-        Kind::Count { min: 1, max: 65_536 },
-        Fallback::Text("16384"),
-        "maximum requests in flight per connection; the node stops reading from the connection at this limit, or \
-         earlier under heavy load",
-    ),
-    key(
-        KeyId::WaitersMax,
-        ("limits", "waiters_max"),
-        Kind::Count { min: 64, max: 16_777_216 },
-        Fallback::Text("65536"),
-        "maximum waiting requests per CPU; further ones get -OVERLOAD",
-    ),
-    key(
-        KeyId::RequestTimeout,
-        ("limits", "request_timeout"),
-        Kind::Span { min: Duration::from_millis(10), max: Duration::from_secs(600) },
-        // A forwarded request gets a second more. Both must end before the 5 s after which redis-py sends it again.
-        Fallback::Text("3 s"),
-        "how long a request waits for a quorum; a write then gets -UNKNOWN; give clients a timeout that is 2 s longer",
-    ),
-    key(
-        KeyId::OutputMax,
-        ("limits", "output_max"),
-        Kind::Size { min: 64 * KIB, max: 4 * GIB },
-        Fallback::Text("32 MiB"),
-        "output buffer limit per client; at the limit a subscriber is disconnected and other clients are paused; a \
-         larger single reply is refused",
-    ),
-    key(
-        KeyId::WindowBytes,
-        ("replication", "window_bytes"),
-        Kind::Size { min: 64 * KIB, max: GIB },
-        Fallback::Text("4 MiB"),
-        "maximum unacknowledged bytes per peer and group; 3 MiB saturates 25 Gbit/s at a 1 ms round trip",
-    ),
-    key(
-        KeyId::CopyRate,
-        ("replication", "copy_rate"),
-        Kind::Size { min: 64 * KIB, max: 1024 * GIB },
-        Fallback::Text("12 MiB"),
-        "bytes per second that each CPU sends to replicas that are catching up; if it is set, a limit on \
-         snapshots; otherwise their least rate, and they also take the time that requests leave",
-    ),
-    key(
-        KeyId::ReadLease,
-        ("replication", "read_lease"),
-        Kind::Span { min: Duration::from_millis(10), max: Duration::from_secs(10) },
-        Fallback::Text("100 ms"),
-        "how long a leader may serve reads after its quorum last responded; failover waits for it to expire; \
-         unless it is set, this is an upper bound, and the lease follows the round trip and the reads; the same on \
-         every node",
-    ),
-    key(
-        KeyId::Suspicion,
-        ("replication", "suspicion"),
-        Kind::Span { min: Duration::from_millis(20), max: Duration::from_secs(60) },
-        Fallback::Text("150 ms"),
-        "failure detection timeout; nodes send four heartbeats per timeout; unless it is set, two measured round trips \
-         are added; the same on every node",
-    ),
-    key(
-        KeyId::Repair,
-        ("replication", "repair"),
-        Kind::Flag,
-        Fallback::Text("true"),
-        "whether a corrupt replica is repaired from its leader; if false, this node stops serving the group until \
-         it is restarted",
-    ),
-    key(
-        KeyId::ReadsAny,
-        ("reads", "any"),
-        Kind::Patterns { len_max: 64 },
-        Fallback::Absent("the leader answers or confirms reads, unless the connection sent READONLY"),
-        "key patterns that every node reads locally without READONLY; writes to them behave as with ACK COHERENT; \
-         space-separated in the environment",
-    ),
-    key(
-        KeyId::SinkDatabase,
-        ("sink", "database"),
-        Kind::Database,
-        Fallback::Absent("no database"),
-        "a PostgreSQL URL shared by all nodes (rows go to the table quorate.keys), or redb for one file per node, \
-         in node.data_dir or at redb:PATH",
-    ),
-    key(
-        KeyId::SinkKeys,
-        ("sink", "keys"),
-        Kind::Patterns { len_max: 64 },
-        Fallback::Absent("all keys"),
-        "key patterns to write to the database; space-separated in the environment",
-    ),
-    key(
-        KeyId::SinkTables,
-        ("sink", "tables"),
-        Kind::Tables { len_max: 64 },
-        Fallback::Absent("keys are written only to quorate.keys"),
-        "mappings from keys to your own tables: <id> in the pattern fills the primary key column id; hash fields \
-         fill the columns of the same name, and a string fills the one other column; a map that ends in owned may \
-         overwrite and delete the rows that its table already has; semicolon-separated in the environment",
-    ),
-    key(
-        KeyId::SinkMode,
-        ("sink", "mode"),
-        Kind::Choice { words: &["behind", "group", "sync"], later: &[] },
-        Fallback::Text("behind"),
-        "when a write is acknowledged: behind, once a quorum holds it; group, once the database has committed its \
-         batch too; sync, once the database has accepted it, and the write is not visible until then",
-    ),
-    key(
-        KeyId::SinkGroup,
-        ("sink", "group"),
-        Kind::Patterns { len_max: 64 },
-        Fallback::Absent("sink.mode applies to all keys"),
-        "key patterns that use at least mode group, even if sink.keys omits them",
-    ),
-    key(
-        KeyId::SinkSync,
-        ("sink", "sync"),
-        Kind::Patterns { len_max: 64 },
-        Fallback::Absent("sink.mode applies to all keys"),
-        "key patterns that use mode sync, even if sink.keys omits them",
-    ),
-    key(
-        KeyId::SinkInterval,
-        ("sink", "interval"),
-        Kind::Span { min: Duration::from_millis(1), max: Duration::from_secs(60) },
-        Fallback::Text("5 ms"),
-        "batching interval; a key that changes several times within it is written once",
-    ),
-    key(
-        KeyId::PeerId,
-        (PEERS, "id"),
-        Kind::Count { min: 1, max: 65_535 },
-        Fallback::Required("set the peer's node id, like id = 2"),
-        "the peer's node id",
-    ),
-    key(
-        KeyId::PeerAddress,
-        (PEERS, "peer"),
-        Kind::Endpoint,
-        Fallback::Required("set the peer's address, like peer = \"127.0.0.1:7620\""),
-        "address of its peer listener, by IP address or host name",
-    ),
-    key(
-        KeyId::PeerCore,
-        (PEERS, "core"),
-        Kind::Flag,
-        Fallback::Derived(CORE_DEFAULT),
-        "whether that node belongs to the consistent core",
-    ),
-    key(
-        KeyId::PeerResp,
-        (PEERS, "resp"),
-        Kind::Endpoint,
-        Fallback::Derived("the same offset from its peer port as on this node"),
-        "its RESP address, as reported to clients by CLUSTER SLOTS",
-    ),
-    key(
-        KeyId::PeerNative,
-        (PEERS, "native"),
-        Kind::Endpoint,
-        Fallback::Derived("the same offset from its peer port as on this node"),
-        "its native address, as reported to clients",
-    ),
-    key(
-        KeyId::PeerUnix,
-        (PEERS, "unix"),
-        Kind::Path { bytes_max: UNIX_DIR_BYTES_MAX },
-        Fallback::Absent("the peer is reached over TCP"),
-        "its Unix socket directory, to reach a peer on this machine without TCP",
-    ),
-];
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::config::{Config, print};
+
+    const NODE: &str = "[cluster]\nreplicas = 1\n[node]\nid = 1\n";
 
     #[test]
-    fn the_table_is_in_the_order_of_the_ids_and_names_are_unique() {
-        for (index, key) in KEYS.iter().enumerate() {
-            assert_eq!(key.id as usize, index, "{}", key.full_name());
-            assert!(key.section == PEERS || SECTIONS.iter().any(|(section, _)| *section == key.section));
+    fn keys_are_unique_described_and_in_the_order_of_their_sections() {
+        assert!(
+            KEYS.is_sorted_by_key(|key| SECTIONS
+                .iter()
+                .position(|(name, _)| *name == key.section)
+                .unwrap_or(usize::MAX))
+        );
+        let (reference, schema) = (print::reference(), print::json_schema());
+        for key in KEYS {
+            assert_eq!(Key::find(key.section, key.name), Some(key));
             assert!(!key.help.ends_with('.') && !key.help.is_empty());
-            assert_eq!(KEYS.iter().filter(|other| other.full_name() == key.full_name()).count(), 1);
+            if key.section != PEERS {
+                assert!(reference.contains(&key.full_name()));
+                assert!(schema["properties"][key.section]["properties"][key.name].is_object());
+            }
         }
-        assert_eq!(KEYS.last().map(|key| key.id), Some(KeyId::PeerUnix));
     }
 
     #[test]
@@ -610,5 +166,59 @@ mod tests {
                 assert!(read.is_ok(), "{}: {read:?}", key.full_name());
             }
         }
+    }
+
+    #[test]
+    fn a_key_is_read_from_every_layer() {
+        let ordered = |config: &Config| config.build().unwrap().value(KeyId::ClientsOrdered).cloned();
+        assert_eq!(ordered(&Config::from_text("a.toml", NODE)), Some(Value::Flag(false)));
+        let mut config = Config::from_text("a.toml", &format!("{NODE}[clients]\nordered = true\n"));
+        assert_eq!(ordered(&config), Some(Value::Flag(true)));
+        assert!(print::to_toml(&config, print::Origins::Hidden).contains("\nordered = true\n"));
+        config.apply_environment(&[("QUORATE_CLIENTS__ORDERED".into(), "false".into())]);
+        assert_eq!(ordered(&config), Some(Value::Flag(false)));
+        config.set_named(crate::config::Origin::Default, "clients.ordered=true");
+        assert_eq!(ordered(&config), Some(Value::Flag(true)));
+    }
+
+    /// After 5 s redis-py sends a write again, and a refusal of that attempt would hide the first.
+    #[test]
+    fn a_forwarded_write_ends_well_before_the_default_timeout_of_redis_py() {
+        let settings = Config::from_text("a.toml", NODE).build().unwrap();
+        assert!(settings.limits().request_timeout + quorate_engine::router::EXECUTOR_GRACE <= Duration::from_secs(4));
+    }
+
+    #[test]
+    fn script_times_follow_the_timeouts() {
+        for (limits, expected_ms) in [
+            ("", [2_000, 20]),
+            ("script_time = '150 ms'", [150, 150]),
+            ("script_time = '5 s'", [2_000, 200]),
+            ("script_time = '5 s'\nrequest_timeout = '6 s'", [4_000, 200]),
+        ] {
+            let text = format!("{NODE}[replication]\nsuspicion = '1 s'\n[limits]\n{limits}\n");
+            let settings = Config::from_text("a.toml", &text).build().unwrap();
+            let times = [settings.script_time(), settings.script_trial_time()];
+            assert_eq!(times, expected_ms.map(Duration::from_millis), "{limits}");
+        }
+    }
+
+    #[test]
+    fn preferred_leaders_are_nodes_or_zones() {
+        use quorate_engine::control::balance::Preference::{Node, Zone};
+        let build = |list| Config::from_text("a.toml", &format!("{NODE}[balance]\nleaders = [{list}]")).build();
+        let policy = build("'2', 'east', 'zone:1'").unwrap().leader_policy();
+        assert_eq!(policy.preferences, [Node(quorate_engine::ids::NodeId(2)), Zone("east".into()), Zone("1".into())]);
+        assert!(policy.follow_rate_min.is_some());
+        for list in ["'0'", "'65536'", "''", "'zone:'", "'a,b'"] {
+            assert!(build(list).unwrap_err().to_string().contains("write a node id or the name of a zone"), "{list}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_key() {
+        let error = |line| Config::from_text("a.toml", &format!("{NODE}[clients]\n{line}")).build().unwrap_err();
+        assert!(error("ordered = 3").to_string().starts_with("a.toml:6:11: `clients.ordered` is a number"));
+        assert!(error("orderd = true").to_string().ends_with("did you mean `ordered`?"));
     }
 }

@@ -9,10 +9,10 @@ use serde_json::{Map, Value as Json, json};
 
 use super::check::write_quorum;
 use super::error::Origin;
-use super::keys::{Fallback, Key, KeyId, Kind, PEERS, PEERS_MAX, SECTIONS};
+use super::keys::{Fallback, KEYS, Key, KeyId, Kind, PEERS, PEERS_MAX, SECTIONS};
 use super::units::{format_size, format_span};
 use super::value::Value;
-use super::{Config, Entries, lookup, registry};
+use super::{Config, Entries, lookup};
 
 /// Whether to print each value's origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub fn to_json(config: &Config, origins: Origins) -> Json {
 #[must_use]
 pub fn reference() -> String {
     let mut out = String::new();
-    for key in registry::all() {
+    for key in KEYS.iter() {
         let name = if key.section == PEERS { format!("[[{PEERS}]] {}", key.name) } else { key.full_name() };
         let default = match key.default {
             Fallback::Text(_) => key.default_value().map_or_else(String::new, |value| value.to_toml()),
@@ -72,7 +72,7 @@ pub fn reference() -> String {
 #[must_use]
 pub fn json_schema() -> Json {
     let object = |section: &str| {
-        let rows = || registry::all().filter(move |key| key.section == section);
+        let rows = || KEYS.iter().filter(move |key| key.section == section);
         let properties: Map<String, Json> = rows().map(|key| (key.name.to_owned(), key_schema(key))).cold_collect();
         let required: Vec<&str> =
             rows().filter(|key| matches!(key.default, Fallback::Required(_))).map(|key| key.name).collect();
@@ -97,7 +97,7 @@ struct Line {
 }
 
 fn lines(config: &Config, entries: &Entries, section: &str) -> Vec<Line> {
-    let rows = registry::all().filter(|key| key.section == section);
+    let rows = KEYS.iter().filter(|key| key.section == section);
     rows.map(|key| match effective(config, entries, key) {
         Some((Value::Secret(_), origin)) => {
             Line { text: format!("# {} is set and not shown", key.name), origin: origin.to_string() }
@@ -128,7 +128,7 @@ fn write_section(out: &mut String, title: &str, help: &str, lines: &[Line], orig
 
 fn section_json(config: &Config, entries: &Entries, section: &str, origins: Origins) -> Json {
     let mut object = Map::new();
-    for key in registry::all().filter(|key| key.section == section) {
+    for key in KEYS.iter().filter(|key| key.section == section) {
         let (value, origin) = match effective(config, entries, key) {
             Some((value, origin)) => (value.to_json(), origin_text(key, &origin)),
             None => (Json::Null, without_value(key)),
@@ -144,7 +144,7 @@ fn section_json(config: &Config, entries: &Entries, section: &str, origins: Orig
 
 /// Returns a key's effective value, including a derived default.
 fn effective(config: &Config, entries: &Entries, key: &Key) -> Option<(Value, Origin)> {
-    match lookup(entries, key) {
+    match lookup(entries, key.id) {
         None if key.id == KeyId::WriteQuorum => {
             write_quorum(config).map(|(count, origin)| (Value::Count(count), origin))
         }

@@ -2,12 +2,11 @@
 
 use std::path::PathBuf;
 
+use super::Config;
 use super::error::{ConfigError, Conflict, Problem};
-use super::keys::Key;
-use super::registry::{CLUSTER_SECRET, CLUSTER_SECRET_REQUIRED, TLS_CA, TLS_CERT, TLS_CLIENTS, TLS_KEY, TLS_PEERS};
+use super::keys::{Key, KeyId};
 use super::types::Secret;
 use super::value::Value;
-use super::{Config, lookup};
 
 /// An eavesdropper can test guesses offline.
 const SECRET_BYTES_MIN: usize = 16;
@@ -38,20 +37,20 @@ pub(crate) enum Mode {
 
 impl Protection {
     pub(super) fn of(config: &Config) -> Self {
-        let value = |key| lookup(&config.entries, key).map(|(value, _)| value);
+        let value = |key| config.value(key).map(|(value, _)| value);
         let path = |key| if let Some(Value::Path(path)) = value(key) { Some(path) } else { None };
-        let mode = |key| match value(key).filter(|_| path(&TLS_CERT).is_some()) {
+        let mode = |key| match value(key).filter(|_| path(KeyId::TlsCert).is_some()) {
             Some(Value::Word("required")) => Mode::Required,
             Some(Value::Word("optional")) => Mode::Optional,
             _ => Mode::Off,
         };
-        let ca = path(&TLS_CA);
-        let secret = if let Some(Value::Secret(secret)) = value(&CLUSTER_SECRET) { Some(secret) } else { None };
+        let ca = path(KeyId::TlsCa);
+        let secret = if let Some(Value::Secret(secret)) = value(KeyId::ClusterSecret) { Some(secret) } else { None };
         Self {
-            files: path(&TLS_CERT).zip(path(&TLS_KEY)).map(|(cert, key)| TlsFiles { cert, key, ca }),
-            client_tls: mode(&TLS_CLIENTS),
-            peer_tls: mode(&TLS_PEERS),
-            is_secret_required: secret.is_some() && value(&CLUSTER_SECRET_REQUIRED) == Some(Value::Flag(true)),
+            files: path(KeyId::TlsCert).zip(path(KeyId::TlsKey)).map(|(cert, key)| TlsFiles { cert, key, ca }),
+            client_tls: mode(KeyId::TlsClients),
+            peer_tls: mode(KeyId::TlsPeers),
+            is_secret_required: secret.is_some() && value(KeyId::ClusterSecretRequired) == Some(Value::Flag(true)),
             secret,
         }
     }
@@ -65,27 +64,27 @@ impl Protection {
 /// Refuses half a configuration, which would look protected and not be.
 pub(super) fn check(config: &Config, errors: &mut Vec<ConfigError>) {
     let protection = Protection::of(config);
-    let entry = |key: &Key| config.entries.get(&key.path());
-    let mut refuse = |key: &Key, conflict| {
+    let entry = |key| config.entries.get(&key);
+    let mut refuse = |key, conflict| {
         errors.extend(
             entry(key).map(|at| ConfigError { origin: at.origin.clone(), problem: Problem::Conflict(conflict) }),
         );
     };
-    let says = |key: &Key, value: Value| entry(key).is_some_and(|entry| entry.value == Some(value));
+    let says = |key, value: Value| entry(key).is_some_and(|entry| entry.value == Some(value));
     for (key, is_used, needed) in [
-        (&TLS_CERT, true, &TLS_KEY),
-        (&TLS_CERT, protection.peer_tls != Mode::Off, &TLS_CA),
-        (&TLS_KEY, true, &TLS_CERT),
-        (&TLS_CA, true, &TLS_CERT),
+        (KeyId::TlsCert, true, KeyId::TlsKey),
+        (KeyId::TlsCert, protection.peer_tls != Mode::Off, KeyId::TlsCa),
+        (KeyId::TlsKey, true, KeyId::TlsCert),
+        (KeyId::TlsCa, true, KeyId::TlsCert),
         // `config print` writes the default, so only `optional` shows an intent.
-        (&TLS_CLIENTS, says(&TLS_CLIENTS, Value::Word("optional")), &TLS_CERT),
-        (&TLS_PEERS, says(&TLS_PEERS, Value::Word("optional")), &TLS_CERT),
+        (KeyId::TlsClients, says(KeyId::TlsClients, Value::Word("optional")), KeyId::TlsCert),
+        (KeyId::TlsPeers, says(KeyId::TlsPeers, Value::Word("optional")), KeyId::TlsCert),
     ] {
         if is_used && entry(needed).is_none() {
-            refuse(key, Conflict::Requires { key: key.full_name(), needed: needed.full_name() });
+            refuse(key, Conflict::Requires { key: Key::of(key).full_name(), needed: Key::of(needed).full_name() });
         }
     }
     if protection.secret.is_some_and(|secret| secret.expose().len() < SECRET_BYTES_MIN) {
-        refuse(&CLUSTER_SECRET, Conflict::ShortSecret { bytes_min: SECRET_BYTES_MIN });
+        refuse(KeyId::ClusterSecret, Conflict::ShortSecret { bytes_min: SECRET_BYTES_MIN });
     }
 }

@@ -21,12 +21,12 @@ use super::check::leader_preference;
 use super::error::Origin;
 use super::http::HttpSettings;
 use super::inherit::{InheritError, SharedSettings};
-use super::keys::{Key, KeyId, KeyPath};
+use super::keys::KeyId;
 use super::security::Protection;
 use super::table_map::TableMap;
 use super::types::{CpuPlan, DatabaseAddress, Door, Durability, Endpoint, Io, Poll, Secret, SinkMode};
 use super::value::Value;
-use super::{Config, Entries, Entry, lookup, registry};
+use super::{Config, Entries, Entry};
 
 pub use super::note::Note;
 
@@ -45,8 +45,7 @@ pub struct Settings {
     peers: Vec<PeerSettings>,
     core: Vec<NodeId>,
     notes: Vec<Note>,
-    named: FlatMap<KeyPath, Value>,
-    durability: &'static str,
+    values: FlatMap<KeyId, Value>,
     /// What these were built from.
     entries: Entries,
     inherited: Option<SharedSettings>,
@@ -84,7 +83,7 @@ pub struct NodeSettings {
     pub data_dir: PathBuf,
     /// Patterns of the keys to cache. Empty unless this is a cache node, which holds no groups.
     pub cache: Vec<String>,
-    /// See [`Settings::durability`].
+    /// When writes reach the disk.
     pub durability: Durability,
 }
 
@@ -183,18 +182,14 @@ pub struct PeerSettings {
 }
 
 impl Settings {
-    /// Returns the value of a key of the [`registry`]; `None` if it is unset and has no default.
-    pub(crate) fn named(&self, key: &Key) -> Option<&Value> {
-        self.named.get(&key.path())
+    /// Returns the value of a key; `None` if it is unset and has no constant default.
+    pub(super) fn value(&self, id: KeyId) -> Option<&Value> {
+        self.values.get(&id)
     }
 
     /// Whether a key is set on this node or inherited from its cluster, even if to its default.
     pub(crate) fn is_explicit(&self, id: KeyId) -> bool {
-        self.is_key_explicit(Key::of(id))
-    }
-
-    fn is_key_explicit(&self, key: &Key) -> bool {
-        self.entries.get(&key.path()).is_some_and(|entry| entry.origin != Origin::Default)
+        self.entries.get(&id).is_some_and(|entry| entry.origin != Origin::Default)
     }
 
     pub(crate) fn has_fixed_lease(&self) -> bool {
@@ -202,52 +197,51 @@ impl Settings {
     }
 
     pub(crate) fn id_retention(&self) -> Duration {
-        if let Some(Value::Span(span)) = self.named(&registry::CLIENTS_ID_RETENTION) { *span } else { Duration::MAX }
+        if let Some(Value::Span(span)) = self.value(KeyId::ClientsIdRetention) { *span } else { Duration::MAX }
     }
 
     /// A longer script would time out the writes that wait behind it.
     pub(crate) fn script_time(&self) -> Duration {
         let max = self.limits().request_timeout * 2 / 3;
-        if let Some(Value::Span(span)) = self.named(&registry::LIMITS_SCRIPT_TIME) { max.min(*span) } else { max }
+        if let Some(Value::Span(span)) = self.value(KeyId::LimitsScriptTime) { max.min(*span) } else { max }
     }
 
     /// Returns how long a script without declared keys may run, unsliced, before it uses its first key. With an explicit
     /// `limits.script_time`, earlier releases allowed up to a fifth of the suspicion time.
     pub(crate) fn script_trial_time(&self) -> Duration {
         const USUAL: Duration = Duration::from_millis(20);
-        let entry = self.entries.get(&registry::LIMITS_SCRIPT_TIME.path());
-        let is_explicit = entry.is_some_and(|entry| entry.origin != Origin::Default);
+        let is_explicit = self.is_explicit(KeyId::LimitsScriptTime);
         self.script_time().min(if is_explicit { USUAL.max(self.replication().suspicion / 5) } else { USUAL })
     }
 
     pub(crate) fn has_lazy_followers(&self) -> bool {
-        self.named(&registry::REPLICATION_LAZY_FOLLOWERS) == Some(&Value::Flag(true))
+        self.value(KeyId::ReplicationLazyFollowers) == Some(&Value::Flag(true))
     }
 
     pub(crate) fn stop_grace(&self) -> Duration {
-        if let Some(Value::Span(span)) = self.named(&registry::NODE_STOP_GRACE) { *span } else { Duration::ZERO }
+        if let Some(Value::Span(span)) = self.value(KeyId::NodeStopGrace) { *span } else { Duration::ZERO }
     }
 
     /// Whether the operator has set `node.stop_grace`.
     pub(crate) fn has_explicit_stop_grace(&self) -> bool {
-        self.is_key_explicit(&registry::NODE_STOP_GRACE)
+        self.is_explicit(KeyId::NodeStopGrace)
     }
 
     pub(crate) fn resident_bytes_max(&self) -> Option<u64> {
-        if let Value::Size(bytes) = self.named(&registry::NODE_RESIDENT_MAX)? { Some(*bytes) } else { None }
+        if let Value::Size(bytes) = self.value(KeyId::NodeResidentMax)? { Some(*bytes) } else { None }
     }
 
     pub(crate) fn slowlog_after(&self) -> Duration {
-        if let Some(Value::Span(span)) = self.named(&registry::CLIENTS_SLOWLOG_AFTER) { *span } else { Duration::MAX }
+        if let Some(Value::Span(span)) = self.value(KeyId::ClientsSlowlogAfter) { *span } else { Duration::MAX }
     }
 
     pub(crate) fn stall_after(&self) -> Duration {
-        if let Some(Value::Span(span)) = self.named(&registry::NODE_STALL_AFTER) { *span } else { Duration::MAX }
+        if let Some(Value::Span(span)) = self.value(KeyId::NodeStallAfter) { *span } else { Duration::MAX }
     }
 
     /// Returns `listen.shared_memory`.
     pub(crate) fn has_shared_memory(&self) -> bool {
-        self.named(&registry::LISTEN_SHARED_MEMORY) == Some(&Value::Flag(true))
+        self.value(KeyId::ListenSharedMemory) == Some(&Value::Flag(true))
     }
 
     /// Returns `None` without `listen.http`.
@@ -259,7 +253,7 @@ impl Settings {
     /// Returns `listen.standalone`.
     #[doc(hidden)]
     pub fn standalone(&self) -> Option<SocketAddr> {
-        if let Value::Address(address) = self.named(&registry::LISTEN_STANDALONE)? { Some(*address) } else { None }
+        if let Value::Address(address) = self.value(KeyId::ListenStandalone)? { Some(*address) } else { None }
     }
 
     /// Returns `[tls]` and `cluster.secret`.
@@ -269,40 +263,38 @@ impl Settings {
 
     /// Returns the codes under which RESP connections report errors.
     pub(crate) fn error_codes(&self) -> ErrorCodes {
-        let is_redis = self.named(&registry::CLIENTS_ERROR_CODES) == Some(&Value::Word("redis"));
+        let is_redis = self.value(KeyId::ClientsErrorCodes) == Some(&Value::Word("redis"));
         if is_redis { ErrorCodes::Redis } else { ErrorCodes::Quorate }
     }
 
     /// Whether RESP connections start with `CLIENT ORDERED ON`.
     pub(crate) fn are_clients_ordered(&self) -> bool {
-        self.named(&registry::CLIENTS_ORDERED) == Some(&Value::Flag(true))
-    }
-
-    /// Returns `node.durability`: "memory", "async" or "sync".
-    #[must_use]
-    pub fn durability(&self) -> &'static str {
-        self.durability
+        self.value(KeyId::ClientsOrdered) == Some(&Value::Flag(true))
     }
 
     /// Returns when the write-ahead log is written, if there is one. A cache holds no groups, and has none.
     pub(crate) fn wal_mode(&self) -> Option<wal::Mode> {
-        let mode = if self.durability == "sync" { wal::Mode::Sync } else { wal::Mode::Async };
-        (self.durability != "memory" && self.node().cache.is_empty()).then_some(mode)
+        let mode = match self.node.durability {
+            Durability::Memory => None,
+            Durability::Async => Some(wal::Mode::Async),
+            Durability::Sync => Some(wal::Mode::Sync),
+        };
+        mode.filter(|_| self.node.cache.is_empty())
     }
 
     pub(crate) fn saves_on_stop(&self) -> bool {
-        self.named(&registry::NODE_SAVE_ON_STOP) == Some(&Value::Flag(true))
+        self.value(KeyId::NodeSaveOnStop) == Some(&Value::Flag(true))
     }
 
     /// Returns `[balance]`.
     pub(crate) fn balance(&self) -> BalanceSettings {
-        let is_automatic = self.named(&registry::BALANCE_AUTO) == Some(&Value::Flag(true));
-        let may_split = self.named(&registry::BALANCE_SPLIT) == Some(&Value::Flag(true));
+        let is_automatic = self.value(KeyId::BalanceAuto) == Some(&Value::Flag(true));
+        let may_split = self.value(KeyId::BalanceSplit) == Some(&Value::Flag(true));
         let mut settings = BalanceSettings { is_automatic, may_split, ..BalanceSettings::default() };
-        if let Some(Value::Count(percent)) = self.named(&registry::BALANCE_CAPACITY) {
+        if let Some(Value::Count(percent)) = self.value(KeyId::BalanceCapacity) {
             settings.capacity_percent = *percent;
         }
-        if let Some(Value::Span(cool_down)) = self.named(&registry::BALANCE_COOL_DOWN) {
+        if let Some(Value::Span(cool_down)) = self.value(KeyId::BalanceCoolDown) {
             settings.cool_down = *cool_down;
         }
         settings
@@ -310,17 +302,17 @@ impl Settings {
 
     /// Returns `balance.leaders` and `balance.follow_clients`.
     pub(crate) fn leader_policy(&self) -> LeaderPolicy {
-        let preferences = match self.named(&registry::BALANCE_LEADERS) {
+        let preferences = match self.value(KeyId::BalanceLeaders) {
             Some(Value::Patterns(names)) => names.iter().filter_map(|name| leader_preference(name)).collect(),
             _ => Vec::new(),
         };
-        let follows = self.named(&registry::BALANCE_FOLLOW_CLIENTS) == Some(&Value::Flag(true));
+        let follows = self.value(KeyId::BalanceFollowClients) == Some(&Value::Flag(true));
         LeaderPolicy { preferences, follow_rate_min: follows.then_some(LeaderPolicy::FOLLOW_RATE_MIN) }
     }
 
     /// Returns `node.zone`.
     pub(crate) fn zone(&self) -> Option<&str> {
-        if let Value::Name(zone) = self.named(&registry::NODE_ZONE)? { Some(zone) } else { None }
+        if let Value::Name(zone) = self.value(KeyId::NodeZone)? { Some(zone) } else { None }
     }
 
     /// Returns the cluster-wide settings.
@@ -373,7 +365,7 @@ impl Settings {
 
     /// Returns the read-through patterns whose rows are never written.
     pub(crate) fn read_only(&self) -> &[String] {
-        if let Some(Value::Patterns(patterns)) = self.named(&registry::SINK_READ_ONLY) { patterns } else { &[] }
+        if let Some(Value::Patterns(patterns)) = self.value(KeyId::SinkReadOnly) { patterns } else { &[] }
     }
 
     /// Whether the rows of read-through keys in `quorate.keys` expire with them; `None` leaves that to the database.
@@ -381,12 +373,12 @@ impl Settings {
         if self.read_through().is_empty() {
             return Some(false);
         }
-        self.named(&registry::SINK_EXPIRE_ROWS).map(|value| *value == Value::Flag(true))
+        self.value(KeyId::SinkExpireRows).map(|value| *value == Value::Flag(true))
     }
 
     /// Returns the patterns of the keys that are a cache of the database.
     pub(crate) fn read_through(&self) -> &[String] {
-        if let Some(Value::Patterns(patterns)) = self.named(&registry::SINK_READ_THROUGH) { patterns } else { &[] }
+        if let Some(Value::Patterns(patterns)) = self.value(KeyId::SinkReadThrough) { patterns } else { &[] }
     }
 
     /// Returns the other nodes, in the order in which they were listed; no id twice, this node's not among them.
@@ -426,14 +418,13 @@ impl Settings {
 impl Settings {
     /// Iterates over `cluster.join`.
     pub(crate) fn seeds(&self) -> impl Iterator<Item = Endpoint> {
-        let seeds =
-            if let Some(Value::Patterns(seeds)) = self.named(&registry::CLUSTER_JOIN) { &seeds[..] } else { &[] };
+        let seeds = if let Some(Value::Patterns(seeds)) = self.value(KeyId::ClusterJoin) { &seeds[..] } else { &[] };
         seeds.iter().filter_map(|seed| Endpoint::parse(seed))
     }
 
     /// Returns `node.id`, if the operator has set it.
     pub(crate) fn configured_id(&self) -> Option<NodeId> {
-        let entry = self.entries.get(&Key::of(KeyId::NodeId).path());
+        let entry = self.entries.get(&KeyId::NodeId);
         entry.filter(|entry| entry.origin != Origin::Default).map(|_| self.node.id)
     }
 
@@ -472,9 +463,9 @@ impl Settings {
     /// Returns the settings with which this node founds a cluster instead of joining one, if they allow a bare start.
     pub(crate) fn without_seeds(&self) -> Option<Self> {
         let mut config = Config { entries: self.entries.clone(), ..Config::default() };
-        config.entries.remove(&registry::CLUSTER_JOIN.path());
+        config.entries.remove(&KeyId::ClusterJoin);
         let data_dir = Entry { value: Some(Value::Path(self.node.data_dir.clone())), origin: Origin::Default };
-        config.entries.entry(Key::of(KeyId::DataDir).path()).or_insert(data_dir);
+        config.entries.entry(KeyId::DataDir).or_insert(data_dir);
         config.default_to_single_node();
         config.build().ok().filter(Self::is_bare)
     }
@@ -482,22 +473,22 @@ impl Settings {
     /// Returns the host name, or the address behind NAT, that was configured for a listener.
     pub(crate) fn advertised(&self, listener: Door) -> Option<Endpoint> {
         let key = match listener {
-            Door::Resp => &registry::LISTEN_ADVERTISE_RESP,
-            Door::Native => &registry::LISTEN_ADVERTISE_NATIVE,
-            Door::Peer | Door::Admin => &registry::LISTEN_ADVERTISE_PEER,
+            Door::Resp => KeyId::ListenAdvertiseResp,
+            Door::Native => KeyId::ListenAdvertiseNative,
+            Door::Peer | Door::Admin => KeyId::ListenAdvertisePeer,
         };
         self.advertised_by(key, self.listen.base(listener).port())
     }
 
     /// The same for `listen.standalone`.
     pub(crate) fn advertised_standalone(&self) -> Option<Endpoint> {
-        self.advertised_by(&registry::LISTEN_ADVERTISE_STANDALONE, self.standalone()?.port())
+        self.advertised_by(KeyId::ListenAdvertiseStandalone, self.standalone()?.port())
     }
 
-    fn advertised_by(&self, key: &Key, port: u16) -> Option<Endpoint> {
-        match (self.named(key), lookup(&self.entries, Key::of(KeyId::ListenAdvertise))) {
+    fn advertised_by(&self, key: KeyId, port: u16) -> Option<Endpoint> {
+        match (self.value(key), self.value(KeyId::ListenAdvertise)) {
             (Some(Value::Endpoint(endpoint)), _) => Some(endpoint.clone()),
-            (_, Some((Value::Name(host), _))) => Some(Endpoint::Name { host, port }),
+            (_, Some(Value::Name(host))) => Some(Endpoint::Name { host: host.clone(), port }),
             _ => None,
         }
     }

@@ -101,7 +101,7 @@ fn showable(line: &str) -> Option<&str> {
         return (line.trim_start().starts_with('[') && !has_credentials).then_some(line);
     };
     let is_public = |key: &Key| key.name == name.trim() && !matches!(key.kind, Kind::Secret { .. } | Kind::Database);
-    if !has_credentials && super::registry::all().any(is_public) {
+    if !has_credentials && super::keys::KEYS.iter().any(is_public) {
         return Some(line);
     }
     // The equals sign may belong to a password, as in `requirepass c2VjcmV0MQ==`.

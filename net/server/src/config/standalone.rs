@@ -1,24 +1,24 @@
 //! Checks `listen.standalone` against the other settings.
 
+use super::Config;
 use super::check::{may_share, own_listeners};
 use super::error::{ConfigError, Conflict, Problem};
 use super::keys::{Key, KeyId};
-use super::registry::{LISTEN_ADVERTISE_STANDALONE, LISTEN_HTTP, LISTEN_STANDALONE};
 use super::value::Value;
-use super::{Config, lookup};
 
 pub(super) fn check(config: &Config, errors: &mut Vec<ConfigError>) {
     let mut refuse = |origin, conflict| errors.push(ConfigError { origin, problem: Problem::Conflict(conflict) });
-    let is_set = |key: &Key| config.entries.contains_key(&key.path());
-    if let Some((_, at)) = lookup(&config.entries, &LISTEN_ADVERTISE_STANDALONE)
-        && !is_set(&LISTEN_STANDALONE)
+    let is_set = |id| config.entries.contains_key(&id);
+    if let Some((_, at)) = config.value(KeyId::ListenAdvertiseStandalone)
+        && !is_set(KeyId::ListenStandalone)
     {
-        let (key, needed) = (LISTEN_ADVERTISE_STANDALONE.full_name(), LISTEN_STANDALONE.full_name());
+        let (key, needed) =
+            (Key::of(KeyId::ListenAdvertiseStandalone).full_name(), Key::of(KeyId::ListenStandalone).full_name());
         refuse(at, Conflict::Requires { key, needed });
     }
-    let Some((Value::Address(address), at)) = lookup(&config.entries, &LISTEN_STANDALONE) else { return };
+    let Some((Value::Address(address), at)) = config.value(KeyId::ListenStandalone) else { return };
     let (ip, port) = (address.ip(), address.port());
-    let http = match lookup(&config.entries, &LISTEN_HTTP) {
+    let http = match config.value(KeyId::ListenHttp) {
         Some((Value::Address(http), _)) => Some(("http", http.ip(), http.port(), http.port())),
         _ => None,
     };
@@ -29,7 +29,7 @@ pub(super) fn check(config: &Config, errors: &mut Vec<ConfigError>) {
         }
     }
     if !ip.is_loopback()
-        && !is_set(Key::of(KeyId::Requirepass))
+        && !is_set(KeyId::Requirepass)
         && matches!(config.value(KeyId::Insecure), Some((Value::Flag(false), _)))
     {
         refuse(at, Conflict::StandaloneUnprotected { address: address.to_string() });

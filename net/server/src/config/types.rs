@@ -229,11 +229,27 @@ pub enum Io {
     Mio,
 }
 
-/// What holds an acknowledged write in every mode. [`Settings::durability`](super::Settings::durability) names the mode.
+/// When writes reach the disk: `node.durability`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// A quorum of running processes holds it.
+    /// Only when the node stops.
     Memory,
+    /// In a write-ahead log, after they are acknowledged.
+    Async,
+    /// In a write-ahead log, before they are acknowledged.
+    Sync,
+}
+
+impl Durability {
+    /// Returns its word in the configuration.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Memory => "memory",
+            Self::Async => "async",
+            Self::Sync => "sync",
+        }
+    }
 }
 
 /// The four listeners of a node.

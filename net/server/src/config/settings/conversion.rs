@@ -12,11 +12,11 @@ use super::{
 };
 use crate::config::check::{core_nodes, listener_key, port_beside, write_quorum};
 use crate::config::error::Origin;
-use crate::config::keys::{Key, KeyId};
+use crate::config::keys::{KEYS, Key, KeyId};
 use crate::config::security::Protection;
 use crate::config::types::{DatabaseAddress, Door, Durability, Io, Poll, SinkMode};
 use crate::config::value::Value;
-use crate::config::{Config, PeerEntries, lookup, registry};
+use crate::config::{Config, PeerEntries};
 
 impl Settings {
     /// Converts a configuration that has passed [`crate::config::check`].
@@ -48,11 +48,7 @@ impl Settings {
             entries: config.entries.clone(),
             inherited: config.inherited.clone(),
             notes: Vec::new(),
-            durability: word(config, KeyId::Durability),
-            named: registry::NAMED
-                .iter()
-                .filter_map(|key| Some((key.path(), lookup(&config.entries, key)?.0)))
-                .collect(),
+            values: KEYS.iter().filter_map(|key| Some((key.id, config.value(key.id)?.0))).collect(),
         };
         settings.notes = notes(&settings);
         settings
@@ -87,6 +83,12 @@ fn node(config: &Config) -> NodeSettings {
         "mio" => Io::Mio,
         other => unreachable!("the table has no such word for node.io: {other}"),
     };
+    let durability = match word(config, KeyId::Durability) {
+        "memory" => Durability::Memory,
+        "async" => Durability::Async,
+        "sync" => Durability::Sync,
+        other => unreachable!("the table has no such word for node.durability: {other}"),
+    };
     // A node that joins has no id yet, and finds its directory by its port.
     let id = config.value(KeyId::NodeId).map(|_| NodeId(narrow(count(config, KeyId::NodeId))));
     let name = id.map_or_else(|| format!("quorate-port-{}", listen(config).peer.port()), |id| format!("quorate-{id}"));
@@ -99,7 +101,7 @@ fn node(config: &Config) -> NodeSettings {
         io,
         data_dir: path(config.value(KeyId::DataDir)).unwrap_or_else(|| name.into()),
         cache: patterns(config, KeyId::Cache).unwrap_or_default(),
-        durability: Durability::Memory,
+        durability,
     }
 }
 
@@ -170,9 +172,7 @@ fn sink(config: &Config) -> Option<SinkSettings> {
             stricter.push((own, named));
         }
     }
-    if let (Some(keys), Some((Value::Patterns(cached), _))) =
-        (&mut keys, lookup(&config.entries, &registry::SINK_READ_THROUGH))
-    {
+    if let (Some(keys), Some((Value::Patterns(cached), _))) = (&mut keys, config.value(KeyId::SinkReadThrough)) {
         keys.extend(cached);
     }
     Some(SinkSettings { database, keys, tables, mode, stricter, interval: span(config, KeyId::SinkInterval) })

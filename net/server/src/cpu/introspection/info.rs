@@ -153,7 +153,13 @@ fn server_seen_from(text: &mut String, cpu: CpuView<'_>, scope: Scope) {
         Some(Mode::Async) => "in the memory of a write quorum of processes, and soon on the disk of this node",
         Some(Mode::Sync) => "on the disks of a write quorum, if every node has this mode",
     };
-    line(text, format_args!("quorate_durability:{}: an acknowledged write is {promise}", facts.settings.durability()));
+    line(
+        text,
+        format_args!(
+            "quorate_durability:{}: an acknowledged write is {promise}",
+            facts.settings.node().durability.name()
+        ),
+    );
 }
 
 fn clients(text: &mut String, cpu: CpuView<'_>) {

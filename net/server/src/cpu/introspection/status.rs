@@ -98,7 +98,7 @@ pub(crate) fn report(cpu: CpuView<'_>) -> String {
         node: facts.node.0,
         io_driver: io.map(|choice| choice.driver.to_string()),
         io_reason: io.map(|choice| choice.reason.clone()),
-        durability: facts.settings.durability().to_owned(),
+        durability: facts.settings.node().durability.name().to_owned(),
         loss_gen: cpu.shard.table().groups().map(|group| cpu.shard.table().loss_gen(group)).max().unwrap_or_default(),
         nodes,
         groups,
