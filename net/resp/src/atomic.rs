@@ -7,29 +7,28 @@ use quorate_engine::machine::extension::evaluation;
 
 use super::plan::{Context, Parts, Plan, PlanError};
 use super::render::{QueuedReply, Shape};
-use super::table::{CommandId, CommandRow};
+use super::table::CommandRow;
 use super::{Args, Encoder};
 
 impl CommandRow {
     /// Returns the reply in a transaction, if it follows from the request alone.
     pub fn constant_reply(&self, args: Args<'_>) -> Option<QueuedReply> {
-        match (self.id?, args.len()) {
-            (CommandId::Ping, 1) => Some(QueuedReply::Simple("PONG")),
-            (CommandId::Ping | CommandId::Echo, 2) => Some(QueuedReply::Bulk(args[1].into())),
-            (CommandId::Select, _) if args[1] == *b"0" => Some(QueuedReply::Simple("OK")),
+        match (self.name, args.len()) {
+            ("ping", 1) => Some(QueuedReply::Simple("PONG")),
+            ("ping" | "echo", 2) => Some(QueuedReply::Bulk(args[1].into())),
+            ("select", _) if args[1] == *b"0" => Some(QueuedReply::Simple("OK")),
             _ => None,
         }
     }
 
     /// Answers a call of a script if it needs no data. Returns whether it did.
     pub fn answer_in_script(&self, args: Args<'_>, now_ns: u64, reply: &mut Encoder<'_, Vec<u8>>) -> bool {
-        let Some(id) = self.id else { return false };
-        match (id, args.len()) {
-            (CommandId::Ping, 1) => reply.simple("PONG"),
-            (CommandId::Ping | CommandId::Echo, 2) => reply.bulk(&args[1]),
-            (CommandId::Select, _) if args[1] == *b"0" => reply.ok(),
-            (CommandId::Select, _) => reply.error("ERR DB index is out of range"),
-            (CommandId::Time, _) => {
+        match (self.name, args.len()) {
+            ("ping", 1) => reply.simple("PONG"),
+            ("ping" | "echo", 2) => reply.bulk(&args[1]),
+            ("select", _) if args[1] == *b"0" => reply.ok(),
+            ("select", _) => reply.error("ERR DB index is out of range"),
+            ("time", _) => {
                 let now = Duration::from_nanos(now_ns);
                 reply.array(2);
                 reply.bulk_integer(now.as_secs().cast_signed());
@@ -42,7 +41,7 @@ impl CommandRow {
 
     /// Plans a command of a transaction or script. There, a message is sent only once the writes around it are committed.
     pub fn plan_atomic(&'static self, args: Args<'_>, context: &Context, parts: &mut Parts) -> Result<Plan, PlanError> {
-        if self.id != Some(CommandId::Publish) {
+        if self.name != "publish" {
             return self.plan(args, context, parts);
         }
         if parts.database.is_some() {

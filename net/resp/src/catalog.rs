@@ -1,9 +1,9 @@
 //! The commands that a server offers: the rows of the table, completed and extended by the server's own.
 
-use std::sync::{LazyLock, OnceLock};
+use std::sync::LazyLock;
 
 use super::name_map::NameMap;
-use super::table::{self, CommandId, CommandRow, CommandSpec, Misplaced, Unresolved};
+use super::table::{self, CommandRow, Misplaced, Reject};
 use super::{Args, docs};
 
 /// Top-level commands, each with all of its subcommands.
@@ -14,15 +14,13 @@ pub struct Catalog {
     /// These two are found without hashing.
     get: &'static CommandRow,
     set: &'static CommandRow,
-    /// See [`Catalog::spec`]. A node never fills it.
-    specs_without_id: OnceLock<NameMap<&'static CommandSpec>>,
 }
 
 /// The row of a request whose number of arguments is legal.
-pub type Resolved = Result<&'static CommandRow, Unresolved>;
+pub type Resolved = Result<&'static CommandRow, Reject>;
 
 /// The table alone.
-pub(super) static BASE: LazyLock<Catalog> = LazyLock::new(|| Catalog::new([]));
+pub static BASE: LazyLock<Catalog> = LazyLock::new(|| Catalog::new([]));
 
 impl Catalog {
     /// Merges `rows` into the table. One from [`table::public`] replaces its original, and one named `container|verb` joins
@@ -33,9 +31,8 @@ impl Catalog {
     /// # Panics
     /// If the name of a new row is taken, or its container is missing.
     pub fn new(rows: impl IntoIterator<Item = &'static CommandRow>) -> Self {
-        let with_id = |row: &CommandRow| CommandRow { id: CommandId::named(row.name), ..*row };
         let mut all: Vec<(CommandRow, Vec<CommandRow>)> =
-            table::rows().map(|row| (with_id(row), row.subcommands.iter().map(with_id).collect())).collect();
+            table::rows().map(|row| (*row, row.subcommands.to_vec())).collect();
         for row in rows {
             let Some((command, subcommands)) = all.iter_mut().find(|(command, _)| command.name == row.container())
             else {
@@ -44,7 +41,7 @@ impl Catalog {
                 continue;
             };
             if let Some(known) = subcommands.iter_mut().chain([command]).find(|known| known.name == row.name) {
-                assert!(row.id.is_some(), "{} is registered twice", row.name);
+                assert_eq!(known.summary, row.summary, "{} is registered twice", row.name);
                 *known = *row;
             } else {
                 subcommands.insert(subcommands.partition_point(|other| other.name < row.name), *row);
@@ -56,7 +53,7 @@ impl Catalog {
             all.into_iter().map(|(row, children)| nest(row, children)).collect::<Vec<_>>().leak();
         let by_name: NameMap<_> = commands.iter().map(|row| (row.name, row)).collect();
         let [get, set] = [b"get", b"set"].map(|name| by_name.get(name).expect("the table has it"));
-        Self { commands, by_name, get, set, specs_without_id: OnceLock::new() }
+        Self { commands, by_name, get, set }
     }
 
     /// [Resolves](Catalog::resolve) what a client or script has sent, and refuses a write that would take an option for data.
@@ -64,8 +61,8 @@ impl Catalog {
     #[inline]
     pub fn resolve_request(&self, args: Args<'_>) -> Resolved {
         match self.resolve(args) {
-            Ok(row) | Err(Unresolved::Arity(row)) if let Some(misplaced) = Misplaced::find(row, args) => {
-                Err(Unresolved::Misplaced(misplaced))
+            Ok(row) | Err(Reject::Arity(row)) if let Some(misplaced) = Misplaced::find(row, args) => {
+                Err(Reject::Misplaced(misplaced))
             }
             resolved => resolved,
         }
@@ -77,14 +74,14 @@ impl Catalog {
         let command = match args.first().expect("an empty request is not looked up") {
             b"GET" | b"get" => self.get,
             b"SET" | b"set" => self.set,
-            name => self.find(name).ok_or_else(|| Unresolved::Name(table::explain(name)))?,
+            name => self.find(name).ok_or_else(|| table::explain(name))?,
         };
         let row = if command.subcommands.is_empty() || args.len() == 1 {
             command
         } else {
-            command.subcommand(&args[1]).ok_or(Unresolved::Subcommand(command))?
+            command.subcommand(&args[1]).ok_or(Reject::UnknownSubcommand(command))?
         };
-        if row.accepts(args.len()) { Ok(row) } else { Err(Unresolved::Arity(row)) }
+        if row.accepts(args.len()) { Ok(row) } else { Err(Reject::Arity(row)) }
     }
 
     /// Finds a top-level command, ignoring case.
@@ -109,19 +106,6 @@ impl Catalog {
     /// Iterates over commands and subcommands.
     pub fn all(&self) -> impl Iterator<Item = &'static CommandRow> + use<> {
         self.commands.iter().flat_map(|row| std::iter::once(row).chain(row.subcommands))
-    }
-
-    /// Describes one of its rows, for the public functions that return a [`CommandSpec`].
-    #[doc(hidden)]
-    pub fn spec(&self, row: &CommandRow) -> &'static CommandSpec {
-        if let Some(id) = row.id {
-            return id.spec();
-        }
-        let specs = self.specs_without_id.get_or_init(|| {
-            let specs: Vec<CommandSpec> = self.all().filter(|row| row.id.is_none()).map(CommandSpec::of).collect();
-            specs.leak().iter().map(|spec| (spec.name, spec)).collect()
-        });
-        specs.get(row.name.as_bytes()).expect("the row is from this catalog")
     }
 }
 

@@ -13,54 +13,25 @@
 //! # Source
 //! The reply schemas of the public commands; element order as Redis 7 writes it.
 
-use std::fmt::Display;
-
-use super::catalog::{BASE, Catalog};
+use super::catalog::Catalog;
 use super::session::Call;
-use super::table::{Argument, ArgumentKind, Categories, CommandRow, CommandSpec, KeyFlags, KeySearch, Unresolved};
+use super::table::{Argument, ArgumentKind, Categories, CommandRow, KeyFlags, KeySearch, Reject};
 use super::{Args, Encoder, ReplyBuffer, glob};
 
-/// `COMMAND`: an entry for each command.
-pub fn write_all<B: ReplyBuffer + ?Sized>(out: &mut Encoder<'_, B>) {
-    BASE.write_all(out);
-}
-
-/// `COMMAND COUNT`.
-pub fn write_count<B: ReplyBuffer + ?Sized>(out: &mut Encoder<'_, B>) {
-    BASE.write_count(out);
-}
-
-/// `COMMAND INFO [name ...]`: the entries asked for, null for a name that is not known; all without a name. `args`: the whole request.
-pub fn write_info<B: ReplyBuffer + ?Sized>(args: Args<'_>, out: &mut Encoder<'_, B>) {
-    BASE.write_info(args, out);
-}
-
-/// `COMMAND DOCS [name ...]`: a map from name to documentation; names that are not known are left out. `args`: the whole request.
-pub fn write_docs<B: ReplyBuffer + ?Sized>(args: Args<'_>, out: &mut Encoder<'_, B>) {
-    BASE.write_docs(args, out);
-}
-
-/// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`: names, those of subcommands included. `args`: the whole request.
-pub fn write_list<B: ReplyBuffer + ?Sized>(args: Args<'_>, out: &mut Encoder<'_, B>) {
-    BASE.write_list(args, out);
-}
-
-/// `COMMAND GETKEYS command [arg ...]`: which of the arguments are keys. `args`: the whole request.
-pub fn write_keys<B: ReplyBuffer + ?Sized>(args: Args<'_>, out: &mut Encoder<'_, B>) {
-    BASE.write_keys(args, out);
-}
-
 impl Catalog {
+    /// Answers `COMMAND`.
     pub(super) fn write_all<B: ReplyBuffer + ?Sized>(&self, out: &mut Encoder<'_, B>) {
         let commands = self.commands().iter();
         out.array(commands.len());
         commands.for_each(|row| write_entry(row, out));
     }
 
+    /// Answers `COMMAND COUNT`.
     pub(super) fn write_count<B: ReplyBuffer + ?Sized>(&self, out: &mut Encoder<'_, B>) {
         out.count(self.commands().len() as u64);
     }
 
+    /// Answers `COMMAND INFO [name ...]`, with null for an unknown name.
     pub(super) fn write_info<B: ReplyBuffer + ?Sized>(&self, args: Args<'_>, out: &mut Encoder<'_, B>) {
         let names = args.skip(2);
         if names.is_empty() {
@@ -75,6 +46,7 @@ impl Catalog {
         }
     }
 
+    /// Answers `COMMAND DOCS [name ...]`, without the unknown names.
     pub(super) fn write_docs<B: ReplyBuffer + ?Sized>(&self, args: Args<'_>, out: &mut Encoder<'_, B>) {
         let names = args.skip(2);
         if names.is_empty() {
@@ -87,6 +59,7 @@ impl Catalog {
         }
     }
 
+    /// Answers `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`, with subcommands.
     pub(super) fn write_list<B: ReplyBuffer + ?Sized>(&self, args: Args<'_>, out: &mut Encoder<'_, B>) {
         let Some(filter) = Filter::read(args.skip(2)) else {
             return out.error("ERR syntax error");
@@ -96,11 +69,12 @@ impl Catalog {
         names().for_each(|row| out.text(row.name));
     }
 
+    /// Answers `COMMAND GETKEYS command [arg ...]`.
     pub(super) fn write_keys<B: ReplyBuffer + ?Sized>(&self, args: Args<'_>, out: &mut Encoder<'_, B>) {
         let request = args.skip(2);
         let row = match self.resolve(request) {
             Ok(row) => row,
-            Err(Unresolved::Arity(_)) => return out.error("ERR Invalid number of arguments specified for command"),
+            Err(Reject::Arity(_)) => return out.error("ERR Invalid number of arguments specified for command"),
             Err(_) => return out.error("ERR Invalid command specified"),
         };
         let has_keys = row.key_searches().any(|search| !search.flags().contains(KeyFlags::NOT_KEY));
@@ -117,29 +91,15 @@ impl Catalog {
     }
 }
 
-/// The `HELP` of a command with subcommands: lines of text.
-pub fn write_help<B: ReplyBuffer + ?Sized>(container: &CommandSpec, out: &mut Encoder<'_, B>) {
-    write_help_lines(container.name, container.subcommands.iter().map(|spec| (spec.syntax(), spec.summary)), out);
-}
-
 /// Answers the `HELP` of any container.
 pub(super) fn help(Call { session, row, out, .. }: Call<'_, '_>) {
     let container = session.catalog().find(row.container().as_bytes()).expect("a subcommand has a container");
-    write_help_lines(container.name, container.subcommands.iter().map(|row| (row.syntax(), row.summary)), out);
-}
-
-/// `subcommands`: the syntax and summary of each.
-fn write_help_lines<B: ReplyBuffer + ?Sized>(
-    container: &str,
-    subcommands: impl ExactSizeIterator<Item = (impl Display, &'static str)>,
-    out: &mut Encoder<'_, B>,
-) {
-    let name = container.to_ascii_uppercase();
-    out.array(1 + 2 * subcommands.len());
+    let name = container.name.to_ascii_uppercase();
+    out.array(1 + 2 * container.subcommands.len());
     out.simple(&format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
-    for (syntax, summary) in subcommands {
-        out.simple(syntax.to_string().trim_start_matches(name.as_str()).trim_start());
-        out.simple(&format!("    {summary}"));
+    for row in container.subcommands {
+        out.simple(row.syntax().to_string().trim_start_matches(name.as_str()).trim_start());
+        out.simple(&format!("    {}", row.summary));
     }
 }
 
@@ -219,7 +179,7 @@ fn write_documented<B: ReplyBuffer + ?Sized>(row: &CommandRow, out: &mut Encoder
     out.text("since");
     out.text(row.since);
     out.text("group");
-    out.text(row.group_name());
+    out.text(row.group.name());
     out.text("complexity");
     out.text(row.complexity);
     if let Some(deprecated) = row.deprecated {

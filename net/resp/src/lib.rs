@@ -38,4 +38,4 @@ pub mod table;
 pub use encode::{Encoder, Protocol, ReplyBuffer};
 pub use parse::{Args, Limits, Parsed, Parser, ProtocolError, Refusal, Trust};
 pub use session::{Outcome, ServerView, Session};
-pub use table::{CommandId, CommandSpec, Reject};
+pub use table::Reject;

@@ -70,7 +70,7 @@ pub use transaction::{Scope, watch};
 
 use super::Args;
 use super::render::Shape;
-use super::table::{CommandRow, CommandSpec};
+use super::table::CommandRow;
 
 /// How to route a request's parts and combine their answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,49 +110,38 @@ pub struct Context {
     pub random: u64,
 }
 
-/// Translates a request into engine commands.
-///
-/// `spec` is the command that [`super::table::resolve`] found for `args`. `parts` is cleared first; after an error its content
-/// means nothing.
-///
-/// ```
-/// use quorate_engine::machine::command::{Command, Op};
-/// use quorate_engine::slots::SlotMap;
-/// use quorate_resp::plan::{Context, Parts, Plan, plan};
-/// use quorate_resp::{Limits, Parser, Trust, table};
-///
-/// let bytes = b"*3\r\n$3\r\nDEL\r\n$1\r\na\r\n$1\r\nb\r\n";
-/// let mut parser = Parser::new(Limits::default());
-/// let _ = parser.parse(bytes, Trust::Authenticated);
-/// let args = parser.args(bytes);
-///
-/// let context = Context { map: SlotMap::new(4).expect("4 is within 1..=16384"), wall_now_ns: 0, random: 0 };
-/// let mut parts = Parts::default();
-/// let spec = table::resolve(args).expect("DEL takes two keys");
-/// assert!(matches!(plan(spec, args, &context, &mut parts), Ok(Plan::Parts { .. })));
-/// assert_eq!(parts.len(), 2, "a and b lie in different slots");
-/// assert_eq!(Command::check(parts.get(0).command).expect("parts are commands").op, Op::Delete);
-/// ```
-///
-/// Cost: one copy of keys and values, one checksum of each key; no allocation once `parts` has grown.
-///
-/// # Errors
-/// [`PlanError`], whose text is the reply.
-pub fn plan(
-    spec: &'static CommandSpec,
-    args: Args<'_>,
-    context: &Context,
-    parts: &mut Parts,
-) -> Result<Plan, PlanError> {
-    spec.id.row().plan(args, context, parts)
-}
-
 /// Translates the requests of one command, whose number of arguments is legal.
 #[doc(hidden)]
 pub type Planner = fn(&Request<'_>, &mut Parts) -> Result<Plan, PlanError>;
 
 impl CommandRow {
-    /// Runs its planner; a command without one is not a data command.
+    /// Translates a request for this command into engine commands.
+    ///
+    /// `parts` is cleared first; after an error its content means nothing.
+    ///
+    /// ```
+    /// use quorate_engine::machine::command::{Command, Op};
+    /// use quorate_engine::slots::SlotMap;
+    /// use quorate_resp::plan::{Context, Parts, Plan};
+    /// use quorate_resp::{Limits, Parser, Trust, table};
+    ///
+    /// let bytes = b"*3\r\n$3\r\nDEL\r\n$1\r\na\r\n$1\r\nb\r\n";
+    /// let mut parser = Parser::new(Limits::default());
+    /// let _ = parser.parse(bytes, Trust::Authenticated);
+    /// let args = parser.args(bytes);
+    ///
+    /// let context = Context { map: SlotMap::new(4).expect("4 is within 1..=16384"), wall_now_ns: 0, random: 0 };
+    /// let mut parts = Parts::default();
+    /// let row = table::resolve(args).expect("DEL takes two keys");
+    /// assert!(matches!(row.plan(args, &context, &mut parts), Ok(Plan::Parts { .. })));
+    /// assert_eq!(parts.len(), 2, "a and b lie in different slots");
+    /// assert_eq!(Command::check(parts.get(0).command).expect("parts are commands").op, Op::Delete);
+    /// ```
+    ///
+    /// Cost: one copy of keys and values, one checksum of each key; no allocation once `parts` has grown.
+    ///
+    /// # Errors
+    /// [`PlanError`], whose text is the reply.
     #[inline(always)]
     pub fn plan(&'static self, args: Args<'_>, context: &Context, parts: &mut Parts) -> Result<Plan, PlanError> {
         parts.clear();

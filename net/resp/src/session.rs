@@ -31,8 +31,6 @@ pub(super) mod server;
 pub(super) mod tracking;
 mod view;
 
-use std::ops::ControlFlow;
-
 use quorate_engine::machine::strings::parse_integer;
 
 #[doc(hidden)]
@@ -46,10 +44,10 @@ pub use view::{
     Subscriptions,
 };
 
-use super::catalog::{BASE, Catalog, Resolved};
+use super::catalog::{Catalog, Resolved};
 use super::database::Database;
 use super::error_codes::ErrorCodes;
-use super::table::{CommandId, CommandRow, CommandSpec, Flags};
+use super::table::{CommandRow, Flags};
 use super::{Args, Encoder, Protocol, ReplyBuffer, Trust};
 
 /// The state of one connection.
@@ -81,21 +79,12 @@ pub enum Outcome {
     /// The caller must execute the command.
     Forward {
         /// The command; its number of arguments is legal.
-        spec: &'static CommandSpec,
+        spec: &'static CommandRow,
         /// Whether the client wants the reply.
         is_reply_wanted: bool,
         /// Whether the keys that it reads must be tracked for invalidation.
         is_tracked: bool,
     },
-}
-
-/// [`Outcome::Forward`] with the row of the command.
-#[expect(missing_debug_implementations, reason = "not a public API")]
-#[doc(hidden)]
-pub struct Forward {
-    pub row: &'static CommandRow,
-    pub is_reply_wanted: bool,
-    pub is_tracked: bool,
 }
 
 /// A snapshot of the flags that apply to one request (`CLIENT REPLY SKIP`, `CLIENT CACHING`), for dispatching it again.
@@ -124,15 +113,9 @@ impl Session {
         }
     }
 
-    /// Starts a session for a connection that has just been accepted.
-    #[must_use]
-    pub fn new(record: ClientRecord, view: &dyn ServerView) -> Self {
-        Self::with_catalog(record, view, &BASE)
-    }
-
-    /// Starts a session that also accepts the commands registered in `catalog`, and forwards them.
+    /// Starts a session for a new connection, which accepts the commands of `catalog`.
     #[doc(hidden)]
-    pub fn with_catalog(record: ClientRecord, view: &dyn ServerView, catalog: &'static Catalog) -> Self {
+    pub fn new(record: ClientRecord, view: &dyn ServerView, catalog: &'static Catalog) -> Self {
         Self {
             record,
             catalog,
@@ -174,12 +157,12 @@ impl Session {
         self.database
     }
 
-    /// Formats its line of `CLIENT INFO`.
+    /// Formats its line of `CLIENT INFO`, during `command`.
     #[doc(hidden)]
     #[must_use]
-    pub fn line(&self, now_us: u64) -> String {
+    pub fn line(&self, command: &str, now_us: u64) -> String {
         let database = self.database.map_or(0, Database::number);
-        self.record.line_with(self.user(), (self.record.flags(false), database, None), now_us).to_string()
+        self.record.line(self.user(), (self.record.flags(false), database, Some(command)), now_us).to_string()
     }
 
     /// Answers one request into `out`, or returns it for the caller to execute. An empty request is ignored.
@@ -189,15 +172,10 @@ impl Session {
         if args.is_empty() {
             return Outcome::Answered;
         }
-        match self.dispatch_resolved(self.catalog.resolve_request(args), args, view, out) {
-            ControlFlow::Break(outcome) => outcome,
-            ControlFlow::Continue(Forward { row, is_reply_wanted, is_tracked }) => {
-                Outcome::Forward { spec: self.catalog.spec(row), is_reply_wanted, is_tracked }
-            }
-        }
+        self.dispatch_resolved(self.catalog.resolve_request(args), args, view, out)
     }
 
-    /// Like [`Session::dispatch`], for a request that has been looked up in its catalog. Breaks if it has answered.
+    /// Like [`Session::dispatch`], for a request that has been looked up in its catalog.
     #[doc(hidden)]
     pub fn dispatch_resolved(
         &mut self,
@@ -205,7 +183,7 @@ impl Session {
         args: Args<'_>,
         view: &mut dyn ServerView,
         out: &mut dyn ReplyBuffer,
-    ) -> ControlFlow<Outcome, Forward> {
+    ) -> Outcome {
         let is_reply_wanted = self.take_reply_wanted() || turns_replies_on(resolved, args);
         let mut muted = Muted;
         let buffer: &mut dyn ReplyBuffer = if is_reply_wanted { out } else { &mut muted };
@@ -214,25 +192,23 @@ impl Session {
             Ok(row) => row,
             Err(unresolved) => {
                 unresolved.write(args, &mut reply);
-                return ControlFlow::Break(if unresolved.closes() { Outcome::Close } else { Outcome::Answered });
+                return if unresolved.closes() { Outcome::Close } else { Outcome::Answered };
             }
         };
-        self.record.last_command = row.id;
         if !self.is_authenticated && !row.flags.contains(Flags::NO_AUTH) {
             reply.error("NOAUTH Authentication required.");
-            return ControlFlow::Break(Outcome::Answered);
+            return Outcome::Answered;
         }
-        if self.is_confined_to_subscriptions() && !row.id.is_some_and(is_allowed_while_subscribed) {
+        if self.is_confined_to_subscriptions() && !is_allowed_while_subscribed(row) {
             reply.error_args(format_args!(
                 "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
                 row.name
             ));
-            return ControlFlow::Break(Outcome::Answered);
+            return Outcome::Answered;
         }
         let is_tracked = self.record.tracking.as_ref().is_some_and(Tracking::keeps_reads);
-        let forward = ControlFlow::Continue(Forward { row, is_reply_wanted, is_tracked });
-        if self.is_queueing && !matches!(row.id, Some(CommandId::Quit | CommandId::Reset)) {
-            self.record.last_command = None;
+        let forward = Outcome::Forward { spec: row, is_reply_wanted, is_tracked };
+        if self.is_queueing && !matches!(row.name, "quit" | "reset") {
             return forward;
         }
         let outcome = row.answer.and_then(|answer| {
@@ -240,14 +216,14 @@ impl Session {
             answer(Call { session: self, row, args, view, out: &mut reply, outcome: &mut outcome });
             outcome
         });
-        if let Some(tracking) = self.record.tracking.as_mut().filter(|_| row.id != Some(CommandId::ClientCaching)) {
+        if let Some(tracking) = self.record.tracking.as_mut().filter(|_| row.name != "client|caching") {
             tracking.forget_caching();
         }
-        outcome.map_or(forward, ControlFlow::Break)
+        outcome.unwrap_or(forward)
     }
 
-    /// Whether a command that the session does not answer is forwarded as it is, untracked and with its reply wanted. Then
-    /// [`Session::record_forwarded`] may replace its dispatch.
+    /// Whether a command that the session does not answer is forwarded as it is, untracked and with its reply wanted. Then it
+    /// needs no dispatch.
     #[doc(hidden)]
     #[inline]
     pub fn is_plain(&self) -> bool {
@@ -256,13 +232,6 @@ impl Session {
             && self.database.is_none()
             && self.record.tracking.is_none()
             && !self.is_confined_to_subscriptions()
-    }
-
-    /// Records the last command; `None` inside a transaction.
-    #[doc(hidden)]
-    #[inline]
-    pub fn record_forwarded(&mut self, id: Option<CommandId>) {
-        self.record.last_command = id;
     }
 
     #[doc(hidden)]
@@ -344,21 +313,21 @@ impl Session {
 
 /// Whether this is `CLIENT REPLY ON`, which is answered even while replies are off.
 fn turns_replies_on(resolved: Resolved, args: Args<'_>) -> bool {
-    matches!(resolved, Ok(row) if row.id == Some(CommandId::ClientReply)) && args[2].eq_ignore_ascii_case(b"on")
+    matches!(resolved, Ok(row) if row.name == "client|reply") && args[2].eq_ignore_ascii_case(b"on")
 }
 
-fn is_allowed_while_subscribed(id: CommandId) -> bool {
+fn is_allowed_while_subscribed(row: &CommandRow) -> bool {
     matches!(
-        id,
-        CommandId::Subscribe
-            | CommandId::Unsubscribe
-            | CommandId::Psubscribe
-            | CommandId::Punsubscribe
-            | CommandId::Ssubscribe
-            | CommandId::Sunsubscribe
-            | CommandId::Ping
-            | CommandId::Quit
-            | CommandId::Reset
+        row.name,
+        "subscribe"
+            | "unsubscribe"
+            | "psubscribe"
+            | "punsubscribe"
+            | "ssubscribe"
+            | "sunsubscribe"
+            | "ping"
+            | "quit"
+            | "reset"
     )
 }
 

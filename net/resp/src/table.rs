@@ -4,8 +4,7 @@
 //! and only implemented commands are listed. A name that is missing is checked against the known unsupported commands
 //! before it is reported as unknown.
 //!
-//! The functions here cover the commands that have a [`CommandId`], and describe each with a [`CommandSpec`]. A node
-//! serves more.
+//! A node adds rows of its own to these, in its [`Catalog`](crate::catalog::Catalog).
 //!
 //! # Source
 //! Names, arities and key positions of the public commands are facts of the Redis protocol; a test compares them with the
@@ -15,7 +14,6 @@ mod argument;
 mod bits;
 mod connection;
 mod hashes;
-mod ids;
 mod key_search;
 mod keys;
 mod leases;
@@ -37,11 +35,8 @@ mod strings;
 pub mod tips;
 mod waitlist;
 
-use std::sync::LazyLock;
-
 pub use argument::{Argument, ArgumentKind};
 pub use bits::{Categories, Flags, KeyFlags};
-pub use ids::CommandId;
 pub(crate) use key_search::KeySearch;
 #[doc(hidden)]
 pub use misplaced::{Misplaced, WriteOption};
@@ -51,8 +46,7 @@ pub use refused::is_missing;
 pub use refused::{NOT_BUILT_FAMILIES, REFUSED, RefusedFamily};
 #[doc(hidden)]
 pub use row::{Barrier, CommandRow, Control, Property};
-pub(crate) use spec::Syntax;
-pub use spec::{CommandSpec, Deprecated, Group, KeySpec, split_trailing_ack};
+pub use spec::{Deprecated, Group, KeySpec, split_trailing_ack};
 
 use super::catalog::BASE;
 use super::{Args, Encoder, ReplyBuffer};
@@ -66,43 +60,33 @@ use super::{Args, Encoder, ReplyBuffer};
 ///
 /// # Panics
 /// If `args` is empty: an empty request is ignored before it is looked up.
-pub fn resolve(args: Args<'_>) -> Result<&'static CommandSpec, Reject> {
-    BASE.resolve(args).map(|row| BASE.spec(row)).map_err(|unresolved| match unresolved {
-        Unresolved::Name(reject) => reject,
-        Unresolved::Subcommand(row) => Reject::UnknownSubcommand(BASE.spec(row)),
-        Unresolved::Arity(row) | Unresolved::Misplaced(Misplaced { row, .. }) => Reject::Arity(BASE.spec(row)),
-    })
+pub fn resolve(args: Args<'_>) -> Result<&'static CommandRow, Reject> {
+    BASE.resolve(args)
 }
 
 /// Finds a command by name, ignoring case.
 #[must_use]
-pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
-    BASE.find(name).map(|row| BASE.spec(row))
-}
-
-/// Finds a subcommand by the word after the name of its command.
-#[must_use]
-pub fn subcommand(command: &CommandSpec, verb: &[u8]) -> Option<&'static CommandSpec> {
-    command.subcommands.iter().find(|spec| spec.verb().as_bytes().eq_ignore_ascii_case(verb))
+pub fn find(name: &[u8]) -> Option<&'static CommandRow> {
+    BASE.find(name)
 }
 
 /// Finds a command or subcommand by its full name: `get`, `client|id`.
 #[must_use]
-pub fn find_full(name: &[u8]) -> Option<&'static CommandSpec> {
-    BASE.find_full(name).map(|row| BASE.spec(row))
+pub fn find_full(name: &[u8]) -> Option<&'static CommandRow> {
+    BASE.find_full(name)
 }
 
 /// All commands, without subcommands, family after family.
-pub fn commands() -> impl ExactSizeIterator<Item = &'static CommandSpec> + Clone {
-    BASE.commands().iter().map(|row| BASE.spec(row))
+pub fn commands() -> impl ExactSizeIterator<Item = &'static CommandRow> + Clone {
+    BASE.commands().iter()
 }
 
-/// Iterates over the top-level rows of the commands that have an id.
+/// Iterates over the top-level rows.
 pub(super) fn rows() -> impl Iterator<Item = &'static CommandRow> {
     FAMILIES.into_iter().flatten()
 }
 
-/// Returns the row of a command that has an id, for a server to complete with its handler.
+/// Returns a row of the table, for a server to complete with its handler.
 ///
 /// # Panics
 /// If there is none. In a static, the build fails.
@@ -110,7 +94,7 @@ pub(super) fn rows() -> impl Iterator<Item = &'static CommandRow> {
 pub const fn public(name: &str) -> CommandRow {
     const fn find(mut rows: &'static [CommandRow], name: &str) -> Option<&'static CommandRow> {
         while let [row, rest @ ..] = rows {
-            if ids::is_same_name(row.name, name) {
+            if row.name.as_bytes().eq_ignore_ascii_case(name.as_bytes()) {
                 return Some(row);
             } else if let Some(subcommand) = find(row.subcommands, name) {
                 return Some(subcommand);
@@ -122,30 +106,40 @@ pub const fn public(name: &str) -> CommandRow {
     let mut family = 0;
     while family < FAMILIES.len() {
         if let Some(row) = find(FAMILIES[family], name) {
-            return CommandRow { id: CommandId::named(name), ..*row };
+            return *row;
         }
         family += 1;
     }
     panic!("the table has no command of this name")
 }
 
-impl CommandId {
-    /// Returns the description of the command.
-    #[must_use]
-    pub fn spec(self) -> &'static CommandSpec {
-        &PUBLIC[self as usize].1
-    }
+/// The name under which the fuzz targets know a row.
+pub type CommandSpec = CommandRow;
 
-    pub(super) fn row(self) -> &'static CommandRow {
-        PUBLIC[self as usize].0
+/// A row, as the fuzz targets list it.
+#[derive(Debug)]
+pub struct CommandId(&'static CommandRow);
+
+/// The type of [`CommandId::ALL`].
+#[derive(Debug)]
+pub struct AllIds;
+
+impl AllIds {
+    /// Iterates over the rows of the table.
+    pub fn iter(&self) -> impl Iterator<Item = CommandId> + use<> {
+        BASE.all().map(CommandId)
     }
 }
 
-/// The row and description of each id. Dispatch at a node does not need it.
-static PUBLIC: LazyLock<Vec<(&CommandRow, CommandSpec)>> = LazyLock::new(|| {
-    let row = |id: &CommandId| BASE.all().find(|row| row.id == Some(*id)).expect("every id has a row");
-    CommandId::ALL.iter().map(row).map(|row| (row, CommandSpec::of(row))).collect()
-});
+impl CommandId {
+    /// Every row of the table.
+    pub const ALL: AllIds = AllIds;
+
+    /// Returns the row.
+    pub fn spec(self) -> &'static CommandRow {
+        self.0
+    }
+}
 
 /// Why a request is not executed.
 #[derive(Clone, Copy, Debug)]
@@ -154,9 +148,11 @@ pub enum Reject {
     /// There is no such command.
     Unknown,
     /// The command has no such subcommand.
-    UnknownSubcommand(&'static CommandSpec),
+    UnknownSubcommand(&'static CommandRow),
     /// Too few or too many arguments.
-    Arity(&'static CommandSpec),
+    Arity(&'static CommandRow),
+    /// An option would be taken for data. Only [`Catalog::resolve_request`](crate::catalog::Catalog::resolve_request) finds that.
+    Misplaced(Misplaced),
     /// A command of Redis that we do not have, with what to do instead.
     NotSupported(&'static RefusedFamily),
     /// A command of ours that is not built yet.
@@ -178,7 +174,8 @@ impl Reject {
         match self {
             Self::Unknown => write_unknown(args, out),
             Self::UnknownSubcommand(command) => write_unknown_subcommand(command.name, args, out),
-            Self::Arity(spec) => write_arity(spec.group, &Syntax { name: spec.name, arguments: spec.arguments }, out),
+            Self::Arity(row) => write_arity(row, out),
+            Self::Misplaced(misplaced) => out.error_args(format_args!("{misplaced}")),
             // Redisson probes for it before taking a lock, and fails on any other wording.
             Self::NotSupported(family) if args[0].eq_ignore_ascii_case(b"waitaof") => {
                 out.error_args(format_args!(
@@ -197,34 +194,6 @@ impl Reject {
     }
 }
 
-/// A [`Reject`] that refers to rows.
-#[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
-pub enum Unresolved {
-    /// No command has the name.
-    Name(Reject),
-    /// This container has no such subcommand.
-    Subcommand(&'static CommandRow),
-    Arity(&'static CommandRow),
-    /// Only from [`Catalog::resolve_request`](crate::catalog::Catalog::resolve_request).
-    Misplaced(Misplaced),
-}
-
-impl Unresolved {
-    pub fn closes(self) -> bool {
-        matches!(self, Self::Name(reject) if reject.closes())
-    }
-
-    pub fn write<B: ReplyBuffer + ?Sized>(self, args: Args<'_>, out: &mut Encoder<'_, B>) {
-        match self {
-            Self::Name(reject) => reject.write(args, out),
-            Self::Subcommand(row) => write_unknown_subcommand(row.name, args, out),
-            Self::Arity(row) => write_arity(row.group, &row.syntax(), out),
-            Self::Misplaced(misplaced) => out.error_args(format_args!("{misplaced}")),
-        }
-    }
-}
-
 fn write_unknown_subcommand<B: ReplyBuffer + ?Sized>(name: &'static str, args: Args<'_>, out: &mut Encoder<'_, B>) {
     let container = Upper(name);
     if let Some(advice) = refused::subcommand_advice(name, &args[1]) {
@@ -237,9 +206,9 @@ fn write_unknown_subcommand<B: ReplyBuffer + ?Sized>(name: &'static str, args: A
     ));
 }
 
-fn write_arity<B: ReplyBuffer + ?Sized>(group: Group, syntax: &Syntax, out: &mut Encoder<'_, B>) {
-    let name = syntax.name;
-    if group.is_public() {
+fn write_arity<B: ReplyBuffer + ?Sized>(row: &CommandRow, out: &mut Encoder<'_, B>) {
+    let (name, syntax) = (row.name, row.syntax());
+    if row.group.is_public() {
         out.error_args(format_args!("ERR wrong number of arguments for '{name}' command"));
     } else {
         // Redis does not document these commands, so show the syntax.

@@ -103,7 +103,7 @@ pub(crate) struct Shared {
     pub client_users: DashMap<u64, String>,
     /// The database of each standalone client that has changed it.
     pub client_databases: DashMap<u64, u8>,
-    /// The last command of each RESP client. Its record can name only those that have a `CommandId`.
+    /// The last command of each RESP client.
     pub client_commands: DashMap<u64, &'static str>,
     /// The RESP clients that wait in a blocking pop or stream read.
     pub blocked_clients: DashSet<u64>,

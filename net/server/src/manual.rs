@@ -42,7 +42,7 @@ fn command_reference_is_current() {
     // A container that cannot be called alone is represented by its subcommands.
     for spec in shipped.filter(|spec| spec.subcommands.is_empty() || spec.accepts(1)) {
         let line = row(&[&format!("`{}`", spec.syntax()), &escape(spec.summary)]);
-        groups.entry(spec.group_name()).or_default().insert(spec.name, line);
+        groups.entry(spec.group.name()).or_default().insert(spec.name, line);
     }
     let mut page = COMMANDS_INTRO.to_owned();
     for (group, rows) in groups {

@@ -8,7 +8,7 @@ mod oracle;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::resp::plan::{Context, Parts, plan};
+use quorate::resp::plan::{Context, Parts};
 use quorate::resp::{Limits, Parser, Trust, table};
 use quorate_engine::ids::GroupId;
 use quorate_engine::machine::answer::AnswerSink;
@@ -129,7 +129,7 @@ impl Machine {
                 let args = self.parser.args(&bytes);
                 let spec = table::resolve(args).unwrap_or_else(|_| panic!("{words:?} is no client command"));
                 let context = Context { map: self.map, wall_now_ns: 0, random: 0 };
-                plan(spec, args, &context, &mut self.parts).unwrap_or_else(|error| panic!("{words:?}: {error}"));
+                spec.plan(args, &context, &mut self.parts).unwrap_or_else(|error| panic!("{words:?}: {error}"));
                 assert_eq!(self.parts.len(), 1, "{words:?} is one command");
                 let planned = Command::check(self.parts.get(0).command).expect("parts are commands");
                 // The keys alone cannot run the wrapper of a floating-point increment.

@@ -2,30 +2,18 @@
 
 #![cfg(test)]
 
-use quorate::resp::table::{self, CommandId};
-use quorate::resp::{Encoder, Limits, Parsed, Parser, Protocol, Trust, docs};
+use quorate::resp::catalog::BASE;
+use quorate::resp::{Protocol, table};
 use redis_protocol::resp2::types::OwnedFrame as Resp2;
 use redis_protocol::resp3::types::OwnedFrame as Resp3;
 
+use crate::support::{Connection, FakeServer};
+
 /// Answers one inline request about commands.
 fn answer(line: &str, protocol: Protocol) -> Vec<u8> {
-    let line = format!("{line}\r\n");
-    let mut parser = Parser::new(Limits::default());
-    assert!(matches!(parser.parse(line.as_bytes(), Trust::Authenticated), Parsed::Complete { .. }));
-    let args = parser.args(line.as_bytes());
-    let mut reply = Vec::new();
-    let mut out = Encoder::new(&mut reply, protocol);
-    match table::resolve(args).unwrap().id {
-        CommandId::Command => docs::write_all(&mut out),
-        CommandId::CommandCount => docs::write_count(&mut out),
-        CommandId::CommandInfo => docs::write_info(args, &mut out),
-        CommandId::CommandDocs => docs::write_docs(args, &mut out),
-        CommandId::CommandList => docs::write_list(args, &mut out),
-        CommandId::CommandGetkeys => docs::write_keys(args, &mut out),
-        CommandId::ClientHelp => docs::write_help(CommandId::Client.spec(), &mut out),
-        other => panic!("{other:?}"),
-    }
-    reply
+    let mut connection = Connection::new(FakeServer::new());
+    connection.say(&format!("HELLO {}", protocol.number()));
+    connection.exchange(format!("{line}\r\n").as_bytes()).0
 }
 
 /// Decodes a reply that must be exactly one frame.
@@ -79,7 +67,7 @@ fn check_entry(entry: &Resp2) {
     assert_simple(flags);
     assert_simple(categories);
     items(tips).iter().for_each(|tip| _ = bulk(tip));
-    assert_eq!(items(keys).len(), usize::from(spec.keys.is_some() || spec.id == CommandId::Xread));
+    assert_eq!(items(keys).len(), usize::from(spec.keys.is_some() || spec.name == "xread"));
     assert_eq!(items(children).len(), spec.subcommands.len());
     items(children).iter().for_each(check_entry);
 }
@@ -171,7 +159,7 @@ fn resp3_uses_maps_and_sets() {
 #[test]
 fn names_are_listed_and_filtered() {
     let names = |line: &str| -> Vec<String> { items(&resp2(line)).iter().map(|name| bulk(name).to_owned()).collect() };
-    assert_eq!(names("COMMAND LIST").len(), CommandId::COUNT);
+    assert_eq!(names("COMMAND LIST").len(), BASE.all().count());
     assert_eq!(names("COMMAND LIST FILTERBY PATTERN hincr*"), ["hincrby", "hincrbyfloat"]);
     assert!(names("COMMAND LIST filterby aclcat hash").contains(&"hset".to_owned()));
     assert!(names("COMMAND LIST FILTERBY ACLCAT nosuch").is_empty());

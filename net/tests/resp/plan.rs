@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use proptest::prelude::*;
-use quorate::resp::plan::{Context, Parts, Plan, plan};
+use quorate::resp::plan::{Context, Parts, Plan};
 use quorate::resp::render::{Shape, write_many, write_one};
 use quorate::resp::{Encoder, Limits, Parsed, Parser, Protocol, Trust, table};
 use quorate_engine::ids::{GroupId, Slot};
@@ -59,7 +59,7 @@ impl Store {
         };
         let context = Context { map: self.map, wall_now_ns: self.wall_now_ns(), random: self.random.u64(..) };
         let mut parts = std::mem::take(&mut self.parts);
-        match plan(spec, args, &context, &mut parts) {
+        match spec.plan(args, &context, &mut parts) {
             Err(error) => encoder.error_args(format_args!("{error}")),
             Ok(Plan::Elsewhere) => encoder.simple("ELSEWHERE"),
             Ok(plan) => {

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::families;
 use quorate::resp::session::ClientRecord;
-use quorate::resp::table::{self, Argument, ArgumentKind, CommandSpec, NOT_BUILT_FAMILIES, REFUSED};
+use quorate::resp::table::{self, Argument, ArgumentKind, CommandRow, NOT_BUILT_FAMILIES, REFUSED};
 use redis_protocol::resp2::types::{OwnedFrame, Resp2Frame as _};
 use serde_json::{Value, json};
 
@@ -67,7 +67,7 @@ fn schemas() -> Option<Schemas> {
     Some(schemas)
 }
 
-fn all_rows() -> impl Iterator<Item = &'static CommandSpec> {
+fn all_rows() -> impl Iterator<Item = &'static CommandRow> {
     table::commands().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)).chain(families::specs())
 }
 
@@ -147,7 +147,7 @@ fn our_own_names_are_no_public_names() {
 }
 
 /// Returns each field's name, our value and theirs, as text.
-fn fields(spec: &CommandSpec, schema: &Value) -> Vec<(&'static str, String, String)> {
+fn fields(spec: &CommandRow, schema: &Value) -> Vec<(&'static str, String, String)> {
     // ACK is our extension; the other arguments are compared.
     let our_arguments: Vec<String> =
         spec.arguments.iter().filter(|argument| argument.token != Some("ACK")).map(our_argument).collect();
@@ -217,7 +217,7 @@ fn their_categories(schema: &Value) -> impl Iterator<Item = String> {
 }
 
 /// The key specifications as a client reads them.
-fn our_keys(spec: &CommandSpec) -> String {
+fn our_keys(spec: &CommandRow) -> String {
     let entry = published("INFO", spec.name);
     let specs = entry[0][8].as_array().unwrap().iter().map(|keys| {
         let [begin, find] = ["begin_search", "find_keys"].map(|step| {

@@ -3,8 +3,9 @@
 
 use crate::support::allocations::{Counting, allocations_of};
 use crate::support::{Connection, FakeServer};
+use quorate::resp::catalog::BASE;
 use quorate::resp::session::{ClientRecord, Pause};
-use quorate::resp::{CommandId, Encoder, Limits, Outcome, Parsed, Parser, Protocol, Session, Trust};
+use quorate::resp::{Encoder, Limits, Outcome, Parsed, Parser, Protocol, Session, Trust};
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
@@ -91,9 +92,8 @@ fn nothing_is_done_before_the_password() {
 
 #[test]
 fn every_command_but_four_is_closed_before_the_password() {
-    for id in CommandId::ALL {
-        let spec = id.spec();
-        if matches!(id, CommandId::Hello | CommandId::Auth | CommandId::Quit | CommandId::Reset) {
+    for spec in BASE.all() {
+        if matches!(spec.name, "hello" | "auth" | "quit" | "reset") {
             continue;
         }
         let count = usize::from(spec.arity.unsigned_abs());
@@ -173,17 +173,17 @@ fn simple_commands_are_answered() {
 #[test]
 fn data_commands_are_forwarded() {
     let mut connection = connected();
-    for (line, id) in [
-        ("GET k", CommandId::Get),
-        ("INFO", CommandId::Info),
-        ("DBSIZE", CommandId::Dbsize),
-        ("SUBSCRIBE c", CommandId::Subscribe),
-        ("CLUSTER SLOTS", CommandId::ClusterSlots),
-        ("LOG STATUS", CommandId::LogStatus),
-        ("WAIT 1 0", CommandId::Wait),
+    for (line, name) in [
+        ("GET k", "get"),
+        ("INFO", "info"),
+        ("DBSIZE", "dbsize"),
+        ("SUBSCRIBE c", "subscribe"),
+        ("CLUSTER SLOTS", "cluster|slots"),
+        ("LOG STATUS", "log|status"),
+        ("WAIT 1 0", "wait"),
     ] {
         match connection.outcome(line) {
-            Outcome::Forward { spec, is_reply_wanted: true, is_tracked: false } => assert_eq!(spec.id, id),
+            Outcome::Forward { spec, is_reply_wanted: true, is_tracked: false } => assert_eq!(spec.name, name),
             other => panic!("{line}: {other:?}"),
         }
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod allocations;
 
+use quorate::resp::catalog::BASE;
 use quorate::resp::session::{
     AclLogEntry, ClientRecord, ConfigError, Password, Pause, RoleReport, Settings, Subscriptions,
 };
@@ -131,7 +132,7 @@ impl Connection {
     pub(crate) fn new(server: FakeServer) -> Self {
         let record =
             ClientRecord::new(9, "127.0.0.1:40009".to_owned(), "127.0.0.1:7400".to_owned(), server.now_us - 3_000_000);
-        let session = Session::new(record, &server);
+        let session = Session::new(record, &server, &BASE);
         Self { server, session, parser: Parser::new(Limits::default()) }
     }
 

@@ -12,7 +12,7 @@ use super::words::Word;
 use super::{Parts, Plan, PlanError, Request, commit};
 use crate::database::Database;
 use crate::render::Shape;
-use crate::table::{CommandId, split_trailing_ack};
+use crate::table::split_trailing_ack;
 
 pub(crate) fn delete(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let (args, level) = split_trailing_ack(request.args);
@@ -110,7 +110,7 @@ pub(crate) fn flush(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, Pl
     let Some(current) = parts.database else {
         return request.every_group(Command::new(Op::Flush, &[]), Shape::Done, parts);
     };
-    for database in Database::all().filter(|it| *it == current || request.row.id == Some(CommandId::Flushall)) {
+    for database in Database::all().filter(|it| *it == current || request.row.name == "flushall") {
         parts.push_extension(&database.flush())?;
     }
     Ok(commit(Shape::Done))

@@ -1,13 +1,12 @@
-use std::collections::BTreeSet;
-
 use proptest::prelude::*;
 use quorate_engine::machine::command::{Flags as Options, items};
 
 use quorate_engine::machine::extension::decimal;
 
 use super::*;
+use crate::catalog::BASE;
 use crate::render::{Filter, TimeUnit};
-use crate::table::{self, CommandId, Flags, Group};
+use crate::table::{self, Flags, Group};
 use crate::{Limits, Parsed, Parser, Trust};
 
 const NOW_S: i64 = 1_700_000_000;
@@ -32,7 +31,7 @@ fn planned(line: &str) -> (Result<Plan, String>, Parts) {
     let args = parser.args(&bytes);
     let mut parts = Parts::default();
     let spec = table::find(args.first().unwrap()).unwrap();
-    let plan = plan(spec, args, &context(), &mut parts);
+    let plan = spec.plan(args, &context(), &mut parts);
     (plan.map_err(|error| error.to_string()), parts)
 }
 
@@ -459,19 +458,14 @@ fn a_wrong_number_of_arguments_is_an_answer_too() {
 #[test]
 fn every_command_on_data_has_a_planner_and_no_other() {
     // Some are about the connection, others hold subcommands.
-    let elsewhere = [CommandId::Wait, CommandId::Lease, CommandId::LeaseUse, CommandId::LeaseWatch];
-    let elsewhere: BTreeSet<CommandId> =
-        elsewhere.into_iter().chain([CommandId::Waitlist, CommandId::RequestId, CommandId::SmWatch]).collect();
+    let elsewhere = ["wait", "lease", "lease.use", "lease.watch", "waitlist", "request.id", "sm.watch"];
     for spec in table::commands() {
         let is_on_data = matches!(
             spec.group,
             Group::String | Group::Hash | Group::Generic | Group::Lease | Group::Request | Group::Sm | Group::Waitlist
-        ) || matches!(
-            spec.id,
-            CommandId::CachePeek | CommandId::Dbsize | CommandId::Flushall | CommandId::Flushdb
-        );
-        let is_planned = spec.id.row().planner.is_some();
-        assert_eq!(is_planned, is_on_data && !elsewhere.contains(&spec.id), "{}", spec.name);
+        ) || matches!(spec.name, "cache.peek" | "dbsize" | "flushall" | "flushdb");
+        let is_planned = spec.planner.is_some();
+        assert_eq!(is_planned, is_on_data && !elsewhere.contains(&spec.name), "{}", spec.name);
     }
     assert_eq!(planned("PING").0, Ok(Plan::Elsewhere));
     assert_eq!(planned("WAIT 1 0").0, Ok(Plan::Elsewhere));
@@ -522,19 +516,18 @@ proptest! {
     #[test]
     #[ignore = "slow; `.ci/run` runs it"]
     fn no_arguments_panic_and_every_part_is_a_command(
-        id in prop::sample::select(CommandId::ALL),
+        spec in prop::sample::select(BASE.all().collect::<Vec<_>>()),
         args in prop::collection::vec(argument(), 0..8),
         groups in 1_u32..=16_384,
         wall_now_ns: u64,
         random: u64,
     ) {
-        let spec = id.spec();
         let bytes = request(spec.name, &args);
         let mut parser = Parser::new(Limits::default());
         prop_assert_eq!(parser.parse(&bytes, Trust::Authenticated), Parsed::Complete { consumed: bytes.len() });
         let context = Context { map: SlotMap::new(groups).unwrap(), wall_now_ns, random };
         let mut parts = Parts::default();
-        let Ok(plan) = plan(spec, parser.args(&bytes), &context, &mut parts) else { return Ok(()) };
+        let Ok(plan) = spec.plan( parser.args(&bytes), &context, &mut parts) else { return Ok(()) };
         prop_assert_eq!(plan == Plan::Elsewhere, parts.is_empty());
         let is_single = matches!(plan, Plan::EveryGroup { .. } | Plan::AnyGroup { .. });
         prop_assert!(!is_single || parts.len() == 1);
@@ -542,7 +535,7 @@ proptest! {
         for part in parts.iter() {
             let command = Command::check(part.command).unwrap();
             prop_assert!(part.slot.0 < quorate_engine::slots::SLOT_COUNT);
-            prop_assert_eq!(command.op.is_write(), spec.flags.contains(Flags::WRITE) && !is_plain_getex(spec.id, &command));
+            prop_assert_eq!(command.op.is_write(), spec.flags.contains(Flags::WRITE) && !is_plain_getex(spec.name, &command));
             if command.op.keys_are_items() {
                 let step = if command.op == Op::SetMany { 2 } else { 1 };
                 prop_assert!(items(command.value).step_by(step).all(|key| slot_of(key) == part.slot));
@@ -554,8 +547,8 @@ proptest! {
 }
 
 /// GETEX without an option is a read, whatever the table says of the command.
-fn is_plain_getex(id: CommandId, command: &Command<'_>) -> bool {
-    id == CommandId::Getex && command.op == Op::Get
+fn is_plain_getex(name: &str, command: &Command<'_>) -> bool {
+    name == "getex" && command.op == Op::Get
 }
 
 #[test]

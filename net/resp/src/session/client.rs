@@ -13,8 +13,8 @@ pub(crate) fn name(Call { session, out, .. }: Call<'_, '_>) {
     if session.record.name.is_empty() { out.null() } else { out.text(&session.record.name) }
 }
 
-pub(crate) fn info(Call { session, view, out, .. }: Call<'_, '_>) {
-    out.verbatim(&format!("{}\n", session.line(view.now_us())));
+pub(crate) fn info(Call { session, row, view, out, .. }: Call<'_, '_>) {
+    out.verbatim(&format!("{}\n", session.line(row.name, view.now_us())));
 }
 
 /// Validates a client or library name. An empty one clears the name.
@@ -87,7 +87,7 @@ pub(crate) fn list(Call { session, args, view, out, .. }: Call<'_, '_>) {
             let user = view.user_of(record.id);
             let state =
                 (record.flags(view.is_blocked(record.id)), view.database_of(record.id), view.command_of(record.id));
-            text.push_str(&format!("{}\n", record.line_with(user.as_deref(), state, now_us)));
+            text.push_str(&format!("{}\n", record.line(user.as_deref(), state, now_us)));
         }
     });
     out.verbatim(&text);

@@ -105,7 +105,7 @@ fn authenticate(
             object: command,
             username: String::from_utf8_lossy(&username[..username.len().min(USERNAME_BYTES_KEPT)]).into_owned(),
             at_us: now_us,
-            client: session.line(now_us),
+            client: session.line(&command.to_ascii_lowercase(), now_us),
         });
         Err(WRONG_PASSWORD)
     }

@@ -6,7 +6,6 @@ use thiserror::Error;
 
 use super::{Password, Tracked, Tracking};
 use crate::Protocol;
-use crate::table::CommandId;
 
 /// The server state that a session reads and changes. Methods must not block.
 pub trait ServerView {
@@ -63,7 +62,7 @@ pub trait ServerView {
     #[doc(hidden)]
     fn record_database(&mut self, _client: u64, _database: u8) {}
 
-    /// Returns the name of a connection's last command, which need not have a [`CommandId`].
+    /// Returns the name of a connection's last command.
     #[doc(hidden)]
     fn command_of(&self, _client: u64) -> Option<&'static str> {
         None
@@ -149,8 +148,6 @@ pub struct ClientRecord {
     pub tracking: Option<Tracking>,
     /// How many subscriptions it has.
     pub subscriptions: Subscriptions,
-    /// The most recent command.
-    pub last_command: Option<CommandId>,
     /// When it connected, in microseconds since the Unix epoch.
     pub connected_at_us: u64,
     /// When it last sent something, in microseconds since the Unix epoch.
@@ -174,7 +171,6 @@ impl ClientRecord {
             reads_here: false,
             tracking: None,
             subscriptions: Subscriptions::default(),
-            last_command: None,
             connected_at_us: now_us,
             active_at_us: now_us,
         }
@@ -187,18 +183,13 @@ impl ClientRecord {
     }
 
     /// Formats the `CLIENT LIST` line as of `now_us`, without a newline.
-    #[must_use]
-    pub fn line(&self, now_us: u64) -> impl fmt::Display + '_ {
-        self.line_with(None, (self.flags(false), 0, None), now_us)
-    }
-
-    pub(super) fn line_with<'a>(
+    pub(super) fn line<'a>(
         &'a self,
         user: Option<&'a str>,
-        (flags, database, command): (String, u8, Option<&'static str>),
+        (flags, database, command): (String, u8, Option<&'a str>),
         now_us: u64,
     ) -> impl fmt::Display + 'a {
-        let command = command.or(self.last_command.map(|id| id.spec().name)).unwrap_or("NULL");
+        let command = command.unwrap_or("NULL");
         Line { record: self, user: user.unwrap_or("default"), flags, database, command, now_us }
     }
 
@@ -269,7 +260,7 @@ struct Line<'a> {
     user: &'a str,
     flags: String,
     database: u8,
-    command: &'static str,
+    command: &'a str,
     now_us: u64,
 }
 

@@ -1,7 +1,6 @@
 //! One row of the command table: all that is known about a command.
 //!
-//! A request is looked up once. Its row then says who executes it, what it waits for and which permissions it needs, so no
-//! later step compares names.
+//! A request is looked up once. Its row then says who executes it, what it waits for and which permissions it needs.
 
 use std::any::Any;
 use std::fmt;
@@ -9,7 +8,6 @@ use std::panic::RefUnwindSafe;
 
 use super::argument::Argument;
 use super::bits::{Categories, Flags, KeyFlags};
-use super::ids::CommandId;
 use super::key_search::KeySearch;
 use super::needs::{Check, Checked, Denial, Need, Needs};
 use super::spec::{Deprecated, Group, KeySpec, Syntax, split_trailing_ack};
@@ -17,29 +15,34 @@ use crate::Args;
 use crate::plan::Planner;
 use crate::session::Answer;
 
-/// A command or subcommand. [`CommandSpec`](super::CommandSpec) explains the fields that describe it.
+/// A command or subcommand.
 ///
 /// A request goes to `answer`, `planner` and `handler` in turn, until one of them takes it.
 #[derive(Clone, Copy)]
-#[doc(hidden)]
 pub struct CommandRow {
-    /// `CommandId` cannot grow, so newer commands have none. A catalog finds it from the name.
-    pub id: Option<CommandId>,
+    pub id: (),
+    /// In lower case. That of a subcommand includes its container: `client|id`.
     pub name: &'static str,
+    /// The number of arguments, with the name. If negative, at least that many.
     pub arity: i16,
     pub flags: Flags,
+    /// Its access categories, including those that follow from the flags.
     pub categories: Categories,
+    /// Where its keys are, as far as that is fixed. [`CommandRow::keys`] finds all of them.
     pub keys: Option<KeySpec>,
     /// The keys that `keys` cannot find, or that have other flags than the first.
     pub further_keys: Option<KeySearch>,
+    /// Hints for clients that spread a command over nodes.
     pub tips: &'static [&'static str],
     pub group: Group,
     pub summary: &'static str,
+    /// The version of Redis that added it, or of Quorate for our own.
     pub since: &'static str,
     pub complexity: &'static str,
     pub deprecated: Option<Deprecated>,
     pub arguments: &'static [Argument],
     pub subcommands: &'static [Self],
+    /// Whether it accepts `ACK level` as its last two arguments, which are then not keys.
     pub has_trailing_ack: bool,
     /// Answers it in the session.
     pub answer: Option<Answer>,
@@ -151,7 +154,7 @@ impl CommandRow {
     /// Starts a row with what every row has; the functions below add the rest.
     pub const fn new(name: &'static str, arity: i16, group: Group) -> Self {
         Self {
-            id: None,
+            id: (),
             name,
             arity,
             flags: Flags::NONE,
@@ -377,20 +380,6 @@ impl CommandRow {
     pub fn check_needs(&self, args: Args<'_>, check: Check<'_>) -> Result<bool, Denial> {
         check(Need::Command(self.name))?;
         self.needs.map_or(Ok(false), |needs| Ok(needs(args, check)? == Checked::Fully))
-    }
-
-    /// Returns the published name of its section. [`Group`] has no variants for some, so their categories stand in.
-    pub fn group_name(&self) -> &'static str {
-        let sections = [
-            (Categories::SET, "set"),
-            (Categories::SORTEDSET, "sorted-set"),
-            (Categories::LIST, "list"),
-            (Categories::SCRIPTING, "scripting"),
-            (Categories::BITMAP, "bitmap"),
-            (Categories::HYPERLOGLOG, "hyperloglog"),
-        ];
-        let own = sections.into_iter().find(|(category, _)| self.categories.contains(*category));
-        own.map_or(if self.name == "script" { "scripting" } else { self.group.name() }, |(_, name)| name)
     }
 
     pub fn syntax(&self) -> Syntax {

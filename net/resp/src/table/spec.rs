@@ -1,47 +1,10 @@
-//! The public description of a command, which is derived from its [row](CommandRow).
+//! The parts of a command's description: its keys, its section and its syntax.
 
 use std::fmt;
 
 use super::argument::Argument;
-use super::bits::{Categories, Flags, KeyFlags};
-use super::ids::CommandId;
-use super::row::CommandRow;
+use super::bits::KeyFlags;
 use crate::Args;
-
-/// The description of a command or subcommand.
-#[derive(Clone, Copy, Debug)]
-pub struct CommandSpec {
-    /// Its identifier.
-    pub id: CommandId,
-    /// Lower case; of a subcommand with its container, `client|id`.
-    pub name: &'static str,
-    /// Arguments with the name (for a subcommand: both names). Negative: at least that many.
-    pub arity: i16,
-    /// What it does and when it may run.
-    pub flags: Flags,
-    /// Its access categories, those that follow from the flags included.
-    pub categories: Categories,
-    /// Where its keys are, as far as that is fixed; [`CommandSpec::keys`] finds all of them.
-    pub keys: Option<KeySpec>,
-    /// Hints for clients that spread a command over nodes.
-    pub tips: &'static [&'static str],
-    /// Where the reference lists it.
-    pub group: Group,
-    /// One sentence.
-    pub summary: &'static str,
-    /// The version of Redis that added it; for our own the version of Quorate.
-    pub since: &'static str,
-    /// Its cost, as O().
-    pub complexity: &'static str,
-    /// What to use in its place, and since when.
-    pub deprecated: Option<Deprecated>,
-    /// What it takes after its name.
-    pub arguments: &'static [Argument],
-    /// Its subcommands; empty for most.
-    pub subcommands: &'static [CommandSpec],
-    /// Accepts `ACK level` as its last two arguments, which are then not keys.
-    pub has_trailing_ack: bool,
-}
 
 /// A deprecation notice.
 #[derive(Clone, Copy, Debug)]
@@ -82,6 +45,18 @@ pub enum Group {
     String,
     /// Hashes.
     Hash,
+    /// Sets.
+    Set,
+    /// Sorted sets.
+    SortedSet,
+    /// Lists.
+    List,
+    /// Bitmaps.
+    Bitmap,
+    /// HyperLogLogs.
+    Hyperloglog,
+    /// Scripts.
+    Scripting,
     /// Streams, and change streams.
     Stream,
     /// Publish and subscribe.
@@ -118,6 +93,12 @@ impl Group {
             Self::Generic => "generic",
             Self::String => "string",
             Self::Hash => "hash",
+            Self::Set => "set",
+            Self::SortedSet => "sorted-set",
+            Self::List => "list",
+            Self::Bitmap => "bitmap",
+            Self::Hyperloglog => "hyperloglog",
+            Self::Scripting => "scripting",
             Self::Stream => "stream",
             Self::Pubsub => "pubsub",
             Self::Connection => "connection",
@@ -129,63 +110,6 @@ impl Group {
             Self::Waitlist => "waitlist",
             Self::Quorate => "quorate",
         }
-    }
-}
-
-impl CommandSpec {
-    /// Describes a row. One without an id, which only the fuzz targets see this way, gets that of the bare `NODE` container.
-    ///
-    /// Leaks the list of subcommands, so keep the result in a static.
-    pub(crate) fn of(row: &CommandRow) -> Self {
-        let subcommands = row.subcommands.iter().filter(|row| row.id.is_some()).map(Self::of);
-        Self {
-            id: row.id.unwrap_or(CommandId::Node),
-            name: row.name,
-            arity: row.arity,
-            flags: row.flags,
-            categories: row.categories,
-            keys: row.keys,
-            tips: row.tips,
-            group: row.group,
-            summary: row.summary,
-            since: row.since,
-            complexity: row.complexity,
-            deprecated: row.deprecated,
-            arguments: row.arguments,
-            subcommands: subcommands.collect::<Vec<_>>().leak(),
-            has_trailing_ack: row.has_trailing_ack,
-        }
-    }
-
-    /// Returns a row that reads requests as this does. Its fields are public, so it need not be from the table.
-    fn as_row(&self) -> CommandRow {
-        let Self { name, arity, group, keys, has_trailing_ack, .. } = *self;
-        CommandRow { keys, has_trailing_ack, ..CommandRow::new(name, arity, group) }
-    }
-
-    /// Returns the subcommand's name without its container, or the whole name of a top-level command.
-    #[must_use]
-    pub fn verb(&self) -> &'static str {
-        self.as_row().verb()
-    }
-
-    /// Whether `count` arguments, the name included, are a legal number.
-    #[must_use]
-    pub fn accepts(&self, count: usize) -> bool {
-        self.as_row().accepts(count)
-    }
-
-    /// Iterates over a request's keys with their argument indexes, including arguments that are only routed like keys.
-    ///
-    /// `args` must have a legal count ([`CommandSpec::accepts`]).
-    pub fn keys<'a>(&self, args: Args<'a>) -> impl Iterator<Item = (usize, &'a [u8])> + use<'a> {
-        CommandRow { further_keys: self.id.row().further_keys, ..self.as_row() }.keys(args)
-    }
-
-    /// The command with its arguments, as help shows it: `SET key value [NX | XX] ..`.
-    #[must_use]
-    pub fn syntax(&self) -> impl fmt::Display {
-        Syntax { name: self.name, arguments: self.arguments }
     }
 }
 

@@ -9,8 +9,8 @@ fn with_args<T>(line: &str, check: impl FnOnce(Args<'_>) -> T) -> T {
     check(parser.args(line.as_bytes()))
 }
 
-fn resolved(line: &str) -> CommandId {
-    with_args(line, |args| resolve(args).map(|spec| spec.id)).unwrap()
+fn resolved(line: &str) -> &'static str {
+    with_args(line, |args| resolve(args).map(|spec| spec.name)).unwrap()
 }
 
 fn rejection(line: &str) -> String {
@@ -24,20 +24,17 @@ fn rejection(line: &str) -> String {
 #[test]
 fn every_name_finds_its_own_row_in_any_case() {
     for spec in commands() {
-        assert_eq!(find(spec.name.as_bytes()).unwrap().id, spec.id);
-        assert_eq!(find(spec.name.to_ascii_uppercase().as_bytes()).unwrap().id, spec.id);
+        assert_eq!(find(spec.name.as_bytes()).unwrap().name, spec.name);
+        assert_eq!(find(spec.name.to_ascii_uppercase().as_bytes()).unwrap().name, spec.name);
         for child in spec.subcommands {
-            assert_eq!(find_full(child.name.to_ascii_uppercase().as_bytes()).unwrap().id, child.id);
+            assert_eq!(find_full(child.name.to_ascii_uppercase().as_bytes()).unwrap().name, child.name);
             assert!(child.name.starts_with(&format!("{}|", spec.name)));
         }
     }
-    assert_eq!(resolved("sEt a b"), CommandId::Set);
-    assert_eq!(resolved("client Id"), CommandId::ClientId);
-    assert_eq!(resolved("COMMAND"), CommandId::Command);
-    assert_eq!(resolved("command docs get"), CommandId::CommandDocs);
-    for id in CommandId::ALL {
-        assert_eq!(id.spec().id, *id);
-    }
+    assert_eq!(resolved("sEt a b"), "set");
+    assert_eq!(resolved("client Id"), "client|id");
+    assert_eq!(resolved("COMMAND"), "command");
+    assert_eq!(resolved("command docs get"), "command|docs");
 }
 
 #[test]
@@ -45,14 +42,6 @@ fn names_that_only_look_alike_are_not_found() {
     for name in [&b""[..], b"g", b"gett", b"\x07et", b"CACHE\x0ePEEK", b"client|id", b"SETN\0"] {
         assert!(find(name).is_none(), "{}", name.escape_ascii());
     }
-}
-
-#[test]
-fn every_row_has_an_id_of_its_own() {
-    let mut ids: Vec<CommandId> = BASE.all().map(|row| row.id.expect(row.name)).collect();
-    ids.sort_unstable();
-    assert_eq!(ids, CommandId::ALL);
-    assert_eq!(public("client|id").id, Some(CommandId::ClientId));
 }
 
 #[test]
@@ -127,7 +116,7 @@ fn keys_of_a_request_are_found() {
 
 #[test]
 fn rows_are_complete() {
-    for spec in CommandId::ALL.iter().map(|id| id.spec()) {
+    for spec in BASE.all() {
         assert!(!spec.summary.is_empty() && spec.summary.ends_with('.'), "{}", spec.name);
         assert!(!spec.since.is_empty() && !spec.complexity.is_empty(), "{}", spec.name);
         assert!(spec.arity != 0, "{}", spec.name);
@@ -143,18 +132,18 @@ fn rows_are_complete() {
 
 #[test]
 fn syntax_is_shown_as_help_shows_it() {
-    let syntax = |id: CommandId| id.spec().syntax().to_string();
-    assert_eq!(syntax(CommandId::Get), "GET key");
+    let syntax = |name: &str| find_full(name.as_bytes()).unwrap().syntax().to_string();
+    assert_eq!(syntax("get"), "GET key");
     assert_eq!(
-        syntax(CommandId::Set),
+        syntax("set"),
         "SET key value [NX | XX | IFEQ ifeq-value | IFNE ifne-value] [GET] \
          [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
          PXAT unix-time-milliseconds | KEEPTTL] [FENCE token] [ACK <ACCEPTED | COMMIT | COHERENT | SINK>]"
     );
-    assert_eq!(syntax(CommandId::Mset), "MSET key value [key value ...]");
+    assert_eq!(syntax("mset"), "MSET key value [key value ...]");
     assert_eq!(
-        syntax(CommandId::ClientTracking).split(" [BCAST]").next().unwrap(),
+        syntax("client|tracking").split(" [BCAST]").next().unwrap(),
         "CLIENT TRACKING <ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]]"
     );
-    assert_eq!(syntax(CommandId::Info), "INFO [section [section ...]]");
+    assert_eq!(syntax("info"), "INFO [section [section ...]]");
 }

@@ -37,7 +37,7 @@ pub use quorate_resp::plan;
 use quorate_resp::plan::{Parts, Plan, PlanError};
 use quorate_resp::session::{ClientRecord, ServerView};
 use quorate_resp::table::{Categories, CommandRow, Flags, Group};
-use quorate_resp::{Args, CommandSpec, Session};
+use quorate_resp::{Args, Session};
 
 use crate::metrics::{Page, Scrape};
 
@@ -172,31 +172,25 @@ pub(crate) fn serve(cx: &mut Context<'_>, row: &CommandRow, args: Args<'_>) {
     }
 }
 
-/// Iterates over the commands that the public table lacks.
-pub fn specs() -> impl Iterator<Item = &'static CommandSpec> {
-    rows().filter(|row| row.id.is_none()).map(|row| CATALOG.spec(row))
+/// Iterates over the commands that a node adds to the table.
+pub fn specs() -> impl Iterator<Item = &'static CommandRow> {
+    CATALOG.all().filter(|row| quorate_resp::table::find_full(row.name.as_bytes()).is_none())
 }
 
 /// Starts a session that accepts every command that a node serves.
 #[must_use]
 pub fn session(record: ClientRecord, view: &dyn ServerView) -> Session {
-    Session::with_catalog(record, view, &CATALOG)
+    Session::new(record, view, &CATALOG)
 }
 
-/// Like [`plan::plan`], for every command that a node serves.
-///
-/// # Errors
-/// [`PlanError`], whose text is the reply.
+/// Calls [`CommandRow::plan`].
 pub fn plan(
-    spec: &'static CommandSpec,
+    row: &'static CommandRow,
     args: Args<'_>,
     context: &plan::Context,
     parts: &mut Parts,
 ) -> Result<Plan, PlanError> {
-    match CATALOG.find_full(spec.name.as_bytes()) {
-        Some(row) => row.plan(args, context, parts),
-        None => plan::plan(spec, args, context, parts),
-    }
+    row.plan(args, context, parts)
 }
 
 /// Adds the metrics of all families.

@@ -13,7 +13,7 @@ pub(crate) use planned::{Planned, Words};
 use quorate_resp::Args;
 use quorate_resp::parse::split_quoted;
 use quorate_resp::plan::PlanError;
-use quorate_resp::table::{CommandRow, Group, Unresolved};
+use quorate_resp::table::{CommandRow, Group, Reject};
 use quorate_server::cpu::commands::CATALOG;
 
 use super::error::{TemplateProblem, shown};
@@ -22,7 +22,7 @@ use planned::PlanProblem;
 
 /// A template of one logged write to one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct CommandTemplate {
+pub struct CommandTemplate {
     words: Vec<Template>,
     /// Indexes into `words`.
     keys: Vec<usize>,
@@ -44,7 +44,7 @@ impl CommandTemplate {
             Self { words, keys: Vec::new(), may_spell_ack: false, is_idempotent: true, has_own_id: false };
         let sample = template.sample(|_| 1);
         // Only the template can be meant as an option. Rows that spell one are data.
-        if let Err(Unresolved::Misplaced(misplaced)) = sample.with_args(|args| CATALOG.resolve_request(args)) {
+        if let Err(Reject::Misplaced(misplaced)) = sample.with_args(|args| CATALOG.resolve_request(args)) {
             return Err(misplaced.to_string().trim_start_matches("MISPLACED ").to_owned());
         }
         if let Some(planned) = template.check(&sample).map_err(|problem| template.explain(&sample, &problem))? {

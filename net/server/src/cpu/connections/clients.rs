@@ -108,7 +108,6 @@ pub(crate) fn record_activity(env: &Env, session: &mut Session) {
 pub(crate) fn update_row(env: &Env, record: &ClientRecord) {
     if let Some(mut row) = env.shared.clients.get_mut(&record.id) {
         row.active_at_us = record.active_at_us;
-        row.last_command = record.last_command;
         row.subscriptions = record.subscriptions;
     }
 }

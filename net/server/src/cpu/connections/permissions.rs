@@ -69,7 +69,7 @@ pub(crate) fn deny_request(
     // A write must not run without the id that its client has sent for it.
     resp.write_options.set_request(row.has(Property::SetsRequestId).then(Vec::new));
     let session = &mut resp.session;
-    let client = session.line(cluster_time::now_ns() / 1000);
+    let client = session.line(row.name, cluster_time::now_ns() / 1000);
     if session.skip_request() {
         conns.reply_now(conn, |out| out.error_args(format_args!("NOPERM {text}")));
     }

@@ -8,7 +8,6 @@
 
 mod plain;
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use quorate_engine::scheduler::{Backlog, Job};
@@ -18,8 +17,8 @@ use quorate_resp::database::{Prefixer, Refused};
 use quorate_resp::plan::{Parts, Plan};
 use quorate_resp::render::{Shape, write_one};
 use quorate_resp::script_cache::ScriptCache;
-use quorate_resp::session::{Forward, Outcome};
-use quorate_resp::table::{CommandId, CommandRow, Control, Flags, Property};
+use quorate_resp::session::Outcome;
+use quorate_resp::table::{CommandRow, Control, Flags, Property};
 use quorate_resp::{Args, Parsed, Trust};
 
 use super::reads;
@@ -230,7 +229,7 @@ impl Handler<'_> {
     fn publish_command(&mut self, row: &CommandRow) {
         let Front { env, conns, .. } = &mut *self.front;
         conns.last_commands.record_at_once(env, (self.conn, conns.table.client(self.conn)), row);
-        if row.id == Some(CommandId::ClientList) {
+        if row.name == "client|list" {
             conns.last_commands.publish_due(env, &mut conns.table, Instant(u64::MAX));
         }
     }
@@ -252,9 +251,7 @@ impl Handler<'_> {
             self.refuse_before_session(&error);
             return Ok(());
         }
-        if let Some(row) =
-            row.filter(|row| row.flags.contains(Flags::BLOCKING) || row.id == Some(CommandId::ClientList))
-        {
+        if let Some(row) = row.filter(|row| row.flags.contains(Flags::BLOCKING) || row.name == "client|list") {
             self.publish_command(row);
         }
         self.scratch.parts.database = database;
@@ -276,11 +273,10 @@ impl Handler<'_> {
         self.scratch.reply.clear();
         session.set_queueing(transaction.is_open());
         let view = &mut SessionView::new(env, peers).seen_from(*scope);
-        let Forward { row, is_reply_wanted, is_tracked } =
-            match session.dispatch_resolved(resolved, args, view, &mut self.scratch.reply) {
-                ControlFlow::Continue(forward) => forward,
-                ControlFlow::Break(outcome) => return self.follow_session(row, &outcome),
-            };
+        let outcome = session.dispatch_resolved(resolved, args, view, &mut self.scratch.reply);
+        let Outcome::Forward { spec: row, is_reply_wanted, is_tracked } = outcome else {
+            return self.follow_session(row, &outcome);
+        };
         // A change of subscriptions is confirmed even if no reply is wanted, since their messages are.
         let is_confirmed = || row.has(Property::Subscribes) || row.has(Property::Unsubscribes);
         replies.is_muted = !is_reply_wanted && (transaction.is_open() || !is_confirmed());

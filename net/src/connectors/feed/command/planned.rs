@@ -14,7 +14,7 @@ use quorate_engine::machine::events::Logged;
 use quorate_engine::slots::{SlotMap, slot_of};
 use quorate_engine::versions::Request as Versioned;
 use quorate_resp::plan::{Context, Parts, Plan, PlanError};
-use quorate_resp::table::{CommandRow, Flags, Unresolved};
+use quorate_resp::table::{CommandRow, Flags};
 use quorate_resp::{Args, Encoder, Protocol, Reject};
 use quorate_server::cpu::commands::CATALOG;
 use thiserror::Error;
@@ -120,12 +120,10 @@ impl Words {
 
     pub(super) fn spec(&self) -> Result<&'static CommandRow, PlanProblem> {
         self.with_args(|args| {
-            CATALOG.resolve(args).map_err(|unresolved| match unresolved {
-                Unresolved::Arity(spec) if spec.flags.contains(Flags::WRITE) => PlanProblem::Arity(spec),
-                Unresolved::Name(Reject::Unknown) => {
-                    PlanProblem::Unknown(format!("unknown command {}", shown_word(&args[0])))
-                }
-                Unresolved::Name(reject @ Reject::NotSupported(_)) => {
+            CATALOG.resolve(args).map_err(|reject| match reject {
+                Reject::Arity(spec) if spec.flags.contains(Flags::WRITE) => PlanProblem::Arity(spec),
+                Reject::Unknown => PlanProblem::Unknown(format!("unknown command {}", shown_word(&args[0]))),
+                reject @ Reject::NotSupported(_) => {
                     let mut reply = Vec::new();
                     reject.write(args, &mut Encoder::new(&mut reply, Protocol::V2));
                     PlanProblem::Unknown(String::from_utf8_lossy(&reply).trim_start_matches("-ERR").trim().to_owned())

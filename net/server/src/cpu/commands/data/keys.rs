@@ -125,7 +125,7 @@ const MILLISECOND_NS: i64 = 1_000_000;
 #[cfg(test)]
 mod tests {
     use quorate_engine::slots::SlotMap;
-    use quorate_resp::plan::{Context, Parts, plan};
+    use quorate_resp::plan::{Context, Parts};
     use quorate_resp::{Limits, Parser, Trust, table};
 
     use super::*;
@@ -138,7 +138,7 @@ mod tests {
         let _ = parser.parse(&bytes, Trust::Authenticated);
         let args = parser.args(&bytes);
         let context = Context { map: SlotMap::new(1).expect("in range"), wall_now_ns: 5_000_000_000, random: 0 };
-        plan(table::resolve(args).expect("a command"), args, &context, parts).expect("a plan");
+        table::resolve(args).expect("a command").plan(args, &context, parts).expect("a plan");
         assert_eq!(parts.len(), 1);
     }
 

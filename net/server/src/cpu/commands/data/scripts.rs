@@ -66,7 +66,7 @@ static ROWS: &[CommandRow] = &[
         .docs("7.0.0", DEPENDS, "Runs a cached script that only reads.")
         .args(&[SHA, COUNT, KEYS, ARGS])
         .needs(|args, check| check_keys(Right::Read, args, check)),
-    CommandRow::new("script", -2, Group::Generic).docs(
+    CommandRow::new("script", -2, Group::Scripting).docs(
         "2.6.0",
         "Depends on subcommand.",
         "A container for commands on the script cache.",
@@ -95,7 +95,7 @@ static ROWS: &[CommandRow] = &[
 ];
 
 const fn row(name: &'static str, arity: i16, flags: &[Flags]) -> CommandRow {
-    CommandRow::new(name, arity, Group::Generic)
+    CommandRow::new(name, arity, Group::Scripting)
         .flags(flags)
         .category(Categories::SCRIPTING)
         .needs(|_, _| Ok(Checked::Fully))

@@ -56,7 +56,6 @@ impl Handler<'_> {
         }
         let (env, resp) = (&self.front.env, self.front.conns.table.client(self.conn));
         let is_queued = resp.transaction.is_open();
-        resp.session.record_forwarded(row.id.filter(|_| !is_queued));
         if is_queued || row.control.is_some() {
             return Some(self.transact(row, args, false));
         }
@@ -100,7 +99,6 @@ impl Handler<'_> {
             }
             let Some(response) = shard.read_now(&*front, origin, batch.parts(parts.clone())) else { break };
             let resp = front.conns.table.client(conn);
-            resp.session.record_forwarded(read.row.id);
             resp.replies.add_plain(read.plain);
             // The others replace queued reads, which are not counted.
             if part_count == 1 && !resp.input.is_pipelined() {

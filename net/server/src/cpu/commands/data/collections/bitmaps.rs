@@ -69,5 +69,5 @@ const fn keys_after_operator(row: CommandRow) -> CommandRow {
 }
 
 const fn row(name: &'static str, arity: i16, flags: &[Flags]) -> CommandRow {
-    CommandRow::new(name, arity, Group::Generic).flags(flags).category(Categories::BITMAP).planner(super::plan_whole)
+    CommandRow::new(name, arity, Group::Bitmap).flags(flags).category(Categories::BITMAP).planner(super::plan_whole)
 }

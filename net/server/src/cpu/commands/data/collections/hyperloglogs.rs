@@ -21,6 +21,6 @@ pub(super) static ROWS: &[CommandRow] = &[
 ];
 
 const fn row(name: &'static str, arity: i16, flags: &[Flags]) -> CommandRow {
-    let row = CommandRow::new(name, arity, Group::Generic).flags(flags);
+    let row = CommandRow::new(name, arity, Group::Hyperloglog).flags(flags);
     row.category(Categories::HYPERLOGLOG).planner(super::plan_whole)
 }

@@ -142,5 +142,5 @@ const WHEREFROM: Argument = Argument::one_of("wherefrom", &[LEFT, RIGHT]);
 const WHERETO: Argument = Argument::one_of("whereto", &[LEFT, RIGHT]);
 
 const fn row(name: &'static str, arity: i16, flags: &[Flags]) -> CommandRow {
-    CommandRow::new(name, arity, Group::Generic).flags(flags).category(Categories::LIST).planner(super::plan_whole)
+    CommandRow::new(name, arity, Group::List).flags(flags).category(Categories::LIST).planner(super::plan_whole)
 }

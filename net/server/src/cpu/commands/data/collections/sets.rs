@@ -92,5 +92,5 @@ pub(super) static ROWS: &[CommandRow] = &[
 ];
 
 const fn row(name: &'static str, arity: i16, flags: &[Flags]) -> CommandRow {
-    CommandRow::new(name, arity, Group::Generic).flags(flags).category(Categories::SET).planner(super::plan_whole)
+    CommandRow::new(name, arity, Group::Set).flags(flags).category(Categories::SET).planner(super::plan_whole)
 }

@@ -273,5 +273,8 @@ const WITHSCORE: Argument = Argument::word("withscore", "WITHSCORE");
 const WITHSCORES: Argument = Argument::word("withscores", "WITHSCORES");
 
 const fn row(name: &'static str, arity: i16, flags: &[Flags]) -> CommandRow {
-    CommandRow::new(name, arity, Group::Generic).flags(flags).category(Categories::SORTEDSET).planner(super::plan_whole)
+    CommandRow::new(name, arity, Group::SortedSet)
+        .flags(flags)
+        .category(Categories::SORTEDSET)
+        .planner(super::plan_whole)
 }

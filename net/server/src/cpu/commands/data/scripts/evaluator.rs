@@ -25,7 +25,7 @@ use quorate_resp::render::{Shape, write_many};
 use quorate_resp::script_cache::sha_of;
 use quorate_resp::session::{AclLogEntry, AclLogRecord};
 use quorate_resp::table::needs::Denial;
-use quorate_resp::table::{CommandRow, Flags, Unresolved};
+use quorate_resp::table::{CommandRow, Flags};
 use quorate_resp::{Args, Encoder, Reject};
 
 use super::caller::{Caller, as_sent};
@@ -246,11 +246,11 @@ impl Dispatcher<'_> {
         reply: &mut Encoder<'_, Vec<u8>>,
     ) -> Result<Option<Shape>, String> {
         let database = self.scratch.parts.database;
-        let row = CATALOG.resolve_request(args).map_err(|unresolved| match unresolved {
+        let row = CATALOG.resolve_request(args).map_err(|reject| match reject {
             _ if let Some(refused) = database.and_then(|_| Refused::of_request(None, args)) => refused.to_string(),
-            Unresolved::Arity(_) => "ERR Wrong number of args calling Redis command from script".to_owned(),
-            Unresolved::Misplaced(misplaced) => misplaced.to_string(),
-            Unresolved::Name(Reject::NotSupported(family)) => {
+            Reject::Arity(_) => "ERR Wrong number of args calling Redis command from script".to_owned(),
+            Reject::Misplaced(misplaced) => misplaced.to_string(),
+            Reject::NotSupported(family) => {
                 format!("ERR {} is not supported: {}", args[0].escape_ascii(), family.instead)
             }
             _ => "ERR Unknown Redis command called from script".to_owned(),
