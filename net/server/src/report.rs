@@ -14,9 +14,26 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use quorate_engine::cold::ColdSort as _;
+use quorate_engine::machine::custom::MachineReport;
 use serde::{Deserialize, Serialize};
 
-/// The reply to `NODE STATUS`, or the merged report that `quorate status --json` prints.
+/// The reply to `NODE STATUS`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct NodeStatus {
+    #[serde(flatten)]
+    pub report: Report,
+    /// Tells a native client which commands every node can decode.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub feature_version: Option<u8>,
+    pub version: String,
+    pub commit: String,
+    #[serde(default, skip_serializing_if = "MachineReport::is_empty")]
+    pub machines: MachineReport,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sink_trouble: Option<String>,
+}
+
+/// One node's view of the cluster, or the merged report that `quorate status --json` prints.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The name of the cluster.

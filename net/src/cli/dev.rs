@@ -24,9 +24,7 @@ use super::cluster::status::TIMEOUT;
 use super::resp_client::Asker;
 use super::terminal::{Paint, Stream, Tone, write_output};
 use super::{Exit, Failure};
-use crate::cli::local_cluster::{
-    CPUS_MAX, ExtraListeners, LocalCluster, LocalError, LocalNode, LocalOptions, NODES_MAX, PortBase,
-};
+use crate::cli::local_cluster::{CPUS_MAX, LocalCluster, LocalError, LocalNode, LocalOptions, NODES_MAX, PortBase};
 
 /// Signals this close together count as one: `timeout` signals a process and then its group.
 const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(200);
@@ -144,7 +142,14 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let is_interrupted = stop_flag()?;
     let (is_interrupted_too, cache) = (Arc::clone(&is_interrupted), arguments.cache.clone());
     let reads_any = arguments.reads_any.clone();
-    let options = LocalOptions { is_interrupted: is_interrupted_too, cache, reads_any, ..arguments.local.options() };
+    let options = LocalOptions {
+        is_interrupted: is_interrupted_too,
+        cache,
+        reads_any,
+        http_origins: arguments.http.clone(),
+        has_standalone: arguments.standalone,
+        ..arguments.local.options()
+    };
     if !options.cache.is_empty() && options.nodes == NODES_MAX {
         let text = format!("--cache adds a node, and the limit is {NODES_MAX} nodes; use --nodes {}", NODES_MAX - 1);
         return Err(Failure::new(Exit::Usage, anyhow::anyhow!(text)));
@@ -154,8 +159,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
                     `quorate sink load`, or discard them with SINK OVERWRITE on every node";
         write_output(&format!("{} {text}\n\n", Paint::of(Stream::Output).text(Tone::Note, "note:")))?;
     }
-    let extra = ExtraListeners { origins: &arguments.http, has_standalone: arguments.standalone };
-    let mut cluster = match LocalCluster::start_with(&options, extra) {
+    let mut cluster = match LocalCluster::start(&options) {
         Ok(cluster) => cluster,
         Err(LocalError::Interrupted) => return Ok(Exit::Done),
         Err(error) => return Err(failure(error)),

@@ -74,6 +74,10 @@ pub struct LocalOptions {
     pub cache: Vec<String>,
     /// Keys that every node answers for, as in `reads.any`.
     pub reads_any: Vec<String>,
+    /// Unless this is empty, the nodes serve the feed to pages from these origins.
+    pub http_origins: Vec<String>,
+    /// Whether each node has a standalone listener.
+    pub has_standalone: bool,
     /// The binary to run; `None`: this one.
     pub binary: Option<PathBuf>,
     /// Set to `true` to abort startup.
@@ -92,6 +96,8 @@ impl Default for LocalOptions {
             database: None,
             cache: Vec::new(),
             reads_any: Vec::new(),
+            http_origins: Vec::new(),
+            has_standalone: false,
             binary: None,
             is_interrupted: Arc::default(),
         }
@@ -125,14 +131,6 @@ pub(crate) struct Conditions {
 pub(crate) struct ReadThrough {
     pub(crate) pattern: &'static str,
     pub(crate) memory_mib: usize,
-}
-
-/// The optional listeners of each node.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ExtraListeners<'a> {
-    /// Unless this is empty, the nodes serve the feed to pages from there.
-    pub(crate) origins: &'a [String],
-    pub(crate) has_standalone: bool,
 }
 
 /// Why a cluster did not start.
@@ -280,52 +278,26 @@ impl LocalCluster {
     /// # Errors
     /// See [`LocalError`]; nothing is left running.
     pub fn start(options: &LocalOptions) -> Result<Self, LocalError> {
-        Self::start_with(options, ExtraListeners::default())
+        Self::start_under(options, Conditions::default())
     }
 
     /// Like [`Self::start`], with timeouts so long that a busy machine causes no failover. With `growth`, only the founders start.
     pub(crate) fn start_steady(options: &LocalOptions, growth: Option<Growth>) -> Result<Self, LocalError> {
-        Self::start_nodes(
-            options,
-            growth,
-            ExtraListeners::default(),
-            Conditions { is_steady: true, ..Conditions::default() },
-        )
+        Self::start_nodes(options, growth, Conditions { is_steady: true, ..Conditions::default() })
     }
 
     /// Like [`Self::start`], under these conditions.
     pub(crate) fn start_under(options: &LocalOptions, conditions: Conditions) -> Result<Self, LocalError> {
-        Self::start_nodes(options, None, ExtraListeners::default(), conditions)
+        Self::start_nodes(options, None, conditions)
     }
 
-    /// Like [`Self::start`], with a standalone listener on each node.
-    #[doc(hidden)]
-    pub fn start_standalone(options: &LocalOptions) -> Result<Self, LocalError> {
-        Self::start_with(options, ExtraListeners { has_standalone: true, ..ExtraListeners::default() })
-    }
-
-    /// Like [`Self::start`]; unless `origins` is empty, the nodes serve the feed to pages from there.
-    pub(crate) fn start_with_http(options: &LocalOptions, origins: &[String]) -> Result<Self, LocalError> {
-        Self::start_with(options, ExtraListeners { origins, ..ExtraListeners::default() })
-    }
-
-    /// Like [`Self::start`], with these listeners.
-    pub(crate) fn start_with(options: &LocalOptions, extra: ExtraListeners<'_>) -> Result<Self, LocalError> {
-        Self::start_nodes(options, None, extra, Conditions::default())
-    }
-
-    fn start_nodes(
-        options: &LocalOptions,
-        growth: Option<Growth>,
-        extra: ExtraListeners<'_>,
-        conditions: Conditions,
-    ) -> Result<Self, LocalError> {
+    fn start_nodes(options: &LocalOptions, growth: Option<Growth>, conditions: Conditions) -> Result<Self, LocalError> {
         let caches = u16::from(!options.cache.is_empty());
         let nodes = options.nodes.clamp(1, NODES_MAX - caches) + caches;
         let cpus = options.cpus.clamp(1, CPUS_MAX);
         for attempt in 0..PORT_ATTEMPTS_MAX {
             let plan = PortPlan::new(options.port_base, attempt, nodes, cpus)?;
-            let plan = plan.with_http(extra.origins).with_standalone(extra.has_standalone);
+            let plan = plan.with_http(&options.http_origins).with_standalone(options.has_standalone);
             match plan.check(|port| !is_free(port)).and_then(|()| Self::start_at(options, plan, growth, conditions)) {
                 Err(LocalError::PortTaken { .. }) if !matches!(options.port_base, PortBase::Fixed(_)) => {}
                 ended => return ended,

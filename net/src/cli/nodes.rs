@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_engine::flat::FlatMap;
-use quorate_server::report::Report;
+use quorate_server::report::{NodeStatus, Report};
 
 use super::endpoint::Door;
 use super::resp_client::{AskError, Asker};
@@ -121,13 +121,12 @@ pub(super) fn ask_json<T: serde::de::DeserializeOwned>(asker: &mut Asker, questi
 /// # Errors
 /// See [`AskError`]; [`AskError::NotResp`] for a state that is none.
 pub fn ask_node(asker: &mut Asker) -> Result<Report, AskError> {
-    let text = asker.ask_text(&[b"NODE", b"STATUS"])?;
-    parse_report(&text, asker)
+    ask_status(asker).map(|status| status.report)
 }
 
-/// Reads the reply that `asker` got to `NODE STATUS`.
-pub(super) fn parse_report(text: &str, asker: &Asker) -> Result<Report, AskError> {
-    Report::parse(text).map_err(|error| AskError::NotResp {
+pub(super) fn ask_status(asker: &mut Asker) -> Result<NodeStatus, AskError> {
+    let text = asker.ask_text(&[b"NODE", b"STATUS"])?;
+    serde_json::from_slice(text.as_bytes()).map_err(|error| AskError::NotResp {
         address: asker.address().to_owned(),
         found: format!("a status that this release cannot read: {error}"),
     })

@@ -36,7 +36,8 @@ use std::collections::VecDeque;
 use std::io::{BufRead as _, Read};
 use std::path::Path;
 
-pub(crate) use command::{CommandTemplate, Planned, Words};
+pub use command::CommandTemplate;
+pub(crate) use command::{Planned, Words};
 pub use dialect::{DateOrder, Dialect, Encoding};
 pub use error::{FeedError, MappingProblem, RowProblem};
 pub use generated::Generated;
@@ -113,12 +114,12 @@ pub struct Options {
 /// Reads rows from a file.
 ///
 /// ```
-/// use quorate::feed::{Options, Reader, Row, WriteText, Feed};
+/// use quorate::feed::{Dialect, Options, Reader, Row, WriteText, Feed};
 ///
 /// let text = "id,bid,ask\n7,10.5,10.6\n";
 /// let writes = vec![WriteText { key: "tick:{id}".into(), value: Some("{bid}/{ask}".into()) }];
 /// let options = Options { writes, ..Options::default() };
-/// let mut reader = Reader::from_read("ticks.csv", Box::new(text.as_bytes()), &options)?;
+/// let mut reader = Reader::from_read_with("ticks.csv", Box::new(text.as_bytes()), &options, &Dialect::default())?;
 /// let mut row = Row::default();
 /// assert!(reader.read(&mut row)?);
 /// assert_eq!(row.writes()[0].key, b"tick:7");
@@ -139,42 +140,17 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Opens the file at `path`; `-` is standard input.
+    /// Opens the file at `path`; `-` is standard input. Each row also gets a command from each template.
     ///
     /// # Errors
     /// A file that cannot be read or decompressed, a header without the columns that are asked for, a template that
     /// cannot be read; see [`FeedError`].
-    pub fn open(path: &Path, options: &Options) -> Result<Self, FeedError> {
-        Self::open_with(path, options, &Dialect::default())
-    }
-
-    /// As [`Reader::open`], for a file whose dialect cannot be detected.
-    ///
-    /// # Errors
-    /// As [`Reader::open`].
-    pub fn open_with(path: &Path, options: &Options, dialect: &Dialect) -> Result<Self, FeedError> {
-        Self::open_commands(path, (options, &[]), dialect)
-    }
-
-    /// As [`Reader::open_with`]. Each row also gets a command from each template.
-    pub(crate) fn open_commands(
-        path: &Path,
-        templates: (&Options, &[CommandTemplate]),
-        dialect: &Dialect,
-    ) -> Result<Self, FeedError> {
+    pub fn open(path: &Path, templates: (&Options, &[CommandTemplate]), dialect: &Dialect) -> Result<Self, FeedError> {
         let (name, input) = input::open(path)?;
         Self::new(&name, input, templates, dialect)
     }
 
     /// Reads from `input`. `name` appears in errors, and its extension selects the format.
-    ///
-    /// # Errors
-    /// As [`Reader::open`].
-    pub fn from_read(name: &str, input: Box<dyn Read + Send>, options: &Options) -> Result<Self, FeedError> {
-        Self::from_read_with(name, input, options, &Dialect::default())
-    }
-
-    /// As [`Reader::from_read`], for input whose dialect cannot be detected.
     ///
     /// # Errors
     /// As [`Reader::open`].

@@ -33,67 +33,32 @@ mod writer;
 
 use std::borrow::Cow;
 use std::sync::mpsc;
+use std::thread;
 use std::time::Duration;
-use std::{fmt, thread};
 
-use quorate_client::wire::Level;
 use quorate_engine::ids::Slot;
 use quorate_engine::machine::floor;
 
 use crate::client::polling::Client;
-use crate::connectors::feed::{Dialect, Format, Words, Write, WriteText};
+use crate::connectors::feed::{Dialect, Format, Words, Write};
 use checkpoint::Checkpoints;
 use input::{Input, InputMarks};
 use marks::Marks;
-pub(crate) use settings::Settings;
+pub(crate) use settings::{FeedKind, Settings};
 use writer::Writer;
 
 /// The maximum number of messages being written at once.
 pub const AHEAD_MAX: u16 = 1024;
 
-/// Where messages come from.
-#[derive(Clone, PartialEq, Eq)]
-pub enum Origin {
+/// Where messages come from. It has no `Debug`, because addresses may hold credentials.
+pub(crate) enum Origin {
     /// Standard input: a JSON object a line.
     Lines,
     /// A stream of NATS JetStream: server, and name of the stream.
     Nats(String, String),
     /// An MQTT broker: `[USER:PASSWORD@]HOST`, port and topic filter.
     Mqtt(String, u16, String),
-}
-
-/// Omits the addresses, which may hold credentials.
-impl fmt::Debug for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Lines => "Lines",
-            Self::Nats(..) => "Nats(..)",
-            Self::Mqtt(..) => "Mqtt(..)",
-        })
-    }
-}
-
-/// Where messages come from. [`Origin`] cannot grow.
-pub(crate) enum Source {
     Kafka(crate::connectors::kafka::Address),
-    Other(Origin),
-}
-
-/// How messages are mapped, deduplicated and written.
-#[derive(Clone, Debug)]
-pub struct Plan {
-    /// The writes to make for each message.
-    pub writes: Vec<WriteText>,
-    /// The column with the sequence number; `None` uses the origin's own number, if any.
-    pub sequence: Option<String>,
-    /// The name that scopes sequence numbers, which must increase, and identifies this reader to brokers. `None`
-    /// derives it from the origin.
-    pub source: Option<String>,
-    /// The acknowledgement level of writes.
-    pub level: Level,
-    /// Whether messages that make no write are acknowledged before any other has made one, and those for a state machine or a
-    /// stream that does not exist are discarded.
-    pub skips: bool,
 }
 
 /// Ingest counters.
@@ -107,30 +72,12 @@ pub struct Tally {
     pub problems: u64,
 }
 
-/// Ingests until the feed ends or `is_over`, retrying through outages. Errors and warnings go to `complain`, and progress
-/// to `show` ten times a second.
+/// Ingests until the feed ends or `is_over`, retrying through outages.
 ///
 /// # Errors
 /// The feed cannot be read, the templates do not fit its messages, or it was stopped during an outage.
-pub fn run(
+pub(crate) fn run(
     origin: &Origin,
-    plan: &Plan,
-    client: Client,
-    is_over: &dyn Fn() -> bool,
-    complain: &mut dyn FnMut(&str),
-    show: &mut dyn FnMut(&Tally),
-) -> Result<Tally, String> {
-    let tuning = Tuning { format: Format::Ndjson, dialect: Dialect::default(), retry_for: Duration::MAX };
-    let source = Source::Other(origin.clone());
-    run_with(&source, (&Settings::new(plan.clone(), &source), tuning), client, is_over, &mut |notice| match notice {
-        Notice::Progress(tally) => show(tally),
-        Notice::Lag(_) => {}
-        Notice::Rejected(text) | Notice::Loss(text) | Notice::Warning(text) => complain(text),
-    })
-}
-
-pub(crate) fn run_with(
-    source: &Source,
     (plan, tuning): (&Settings, Tuning),
     mut client: Client,
     is_over: &dyn Fn() -> bool,
@@ -141,19 +88,17 @@ pub(crate) fn run_with(
     let (events, received) = mpsc::sync_channel(2 * usize::from(AHEAD_MAX));
     let cluster = client.cluster().map_or_else(String::new, |cluster| cluster.name.clone());
     let mut marks = Marks::new(&mut client, is_over, tuning.retry_for, notify);
-    let has_floors = matches!(source, Source::Kafka(_));
-    let input = match (source, plan.source.as_ref().zip(plan.sequence.as_ref())) {
-        (Source::Other(Origin::Lines), Some((name, field))) => {
-            Some(Input::load(InputMarks::of(name), field, &mut marks)?)
-        }
+    let has_floors = matches!(origin, Origin::Kafka(_));
+    let input = match (origin, plan.source.as_ref().zip(plan.sequence.as_ref())) {
+        (Origin::Lines, Some((name, field))) => Some(Input::load(InputMarks::of(name), field, &mut marks)?),
         _ => None,
     };
     let setup = Setup { plan, cluster, marks, events, is_over };
-    let mut link = match source {
-        Source::Kafka(address) => kafka::open(setup, address, tuning.retry_for)?,
-        Source::Other(Origin::Lines) => open_standard_input(setup, tuning),
-        Source::Other(Origin::Nats(server, stream)) => nats::open(setup, server, stream)?,
-        Source::Other(Origin::Mqtt(host, port, filter)) => mqtt::open(setup, host, *port, filter)?,
+    let mut link = match origin {
+        Origin::Kafka(address) => kafka::open(setup, address, tuning.retry_for)?,
+        Origin::Lines => open_standard_input(setup, tuning),
+        Origin::Nats(server, stream) => nats::open(setup, server, stream)?,
+        Origin::Mqtt(host, port, filter) => mqtt::open(setup, host, *port, filter)?,
     };
     let result =
         Writer::new(client, (&mut link, input), (plan, has_floors), notify).run(received, is_over, tuning.retry_for);
@@ -163,7 +108,7 @@ pub(crate) fn run_with(
 
 /// Frees the records with which the cluster deduplicates a feed. It needs no broker, and keeps the feed's checkpoints.
 pub(crate) fn forget(
-    source: &Source,
+    origin: &Origin,
     (plan, retry_for): (&Settings, Duration),
     mut client: Client,
     is_over: &dyn Fn() -> bool,
@@ -171,24 +116,24 @@ pub(crate) fn forget(
 ) -> Result<(), String> {
     let cluster = client.cluster().map_or_else(String::new, |cluster| cluster.name.clone());
     let mut marks = Marks::new(&mut client, is_over, retry_for, notify);
-    match (source, &plan.source) {
-        (Source::Kafka(address), _) => {
+    match (origin, &plan.source) {
+        (Origin::Kafka(address), _) => {
             let feed = kafka::feed_name(&plan.reader_name(address.topic(), &cluster), address);
             let prefix = format!("{}.", marks::short_name(&feed));
             marks.send_to_each_group(|slot| floor::forget_all(slot, prefix.as_bytes()))
         }
-        (Source::Other(Origin::Nats(..)), _) if plan.sequence.is_none() => {
+        (Origin::Nats(..), _) if plan.sequence.is_none() => {
             Err("--forget applies to a NATS stream only if it is read with --sequence".to_owned())
         }
-        (Source::Other(_), Some(name)) => {
+        (_, Some(name)) => {
             marks.send_to_each_group(|slot| floor::forget(slot, name.as_bytes()))?;
             InputMarks::of(name).forget(&mut marks)
         }
-        (Source::Other(_), None) => Err("--forget needs the --source of the feed".to_owned()),
+        (_, None) => Err("--forget needs the --source of the feed".to_owned()),
     }
 }
 
-/// Settings beyond a [`Plan`].
+/// How the feed is read.
 #[derive(Clone, Copy)]
 pub(crate) struct Tuning {
     /// The format of standard input.
@@ -240,7 +185,7 @@ impl Setup<'_> {
         self.plan.reader_name(feed, &self.cluster)
     }
 
-    /// Returns the source name for the numbers of [`Plan::sequence`].
+    /// Returns the source name for the numbers of [`Settings::sequence`].
     fn source(&self) -> String {
         self.plan.source.clone().unwrap_or_default()
     }

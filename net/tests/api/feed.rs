@@ -11,14 +11,18 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate::feed::{Feed as _, FeedError, Format, Options, Pacer, Reader, Row, WriteText};
+use quorate::feed::{Dialect, Feed as _, FeedError, Format, Options, Pacer, Reader, Row, WriteText};
 
 use crate::needs::recording;
+
+fn open(path: &std::path::Path, options: &Options) -> Result<Reader, FeedError> {
+    Reader::open(path, (options, &[]), &Dialect::default())
+}
 
 /// Reads `text` as the file `name` and writes each row as `time key=value …` and each error as it is.
 fn read(name: &str, text: impl AsRef<[u8]>, options: &Options) -> Vec<String> {
     let input = std::io::Cursor::new(text.as_ref().to_vec());
-    let reader = match Reader::from_read(name, Box::new(input), options) {
+    let reader = match Reader::from_read_with(name, Box::new(input), options, &Dialect::default()) {
         Ok(reader) => reader,
         Err(error) => return vec![error.to_string()],
     };
@@ -228,8 +232,7 @@ fn a_bad_itch_message_is_reported_with_its_offset() {
 
 #[test]
 fn a_file_that_cannot_be_read_is_named() {
-    let open =
-        |path: &str| Reader::open(&PathBuf::from(path), &Options::default()).expect_err("unreadable").to_string();
+    let open = |path: &str| open(&PathBuf::from(path), &Options::default()).expect_err("unreadable").to_string();
     assert_eq!(
         open("/nonexistent/a.csv"),
         "/nonexistent/a.csv: cannot be read: No such file or directory (os error 2)"
@@ -244,7 +247,7 @@ fn a_file_that_cannot_be_read_is_named() {
 #[test]
 fn the_recording_of_best_prices_is_recognised() {
     let Some(path) = recording("crypto_ticks_binance/spot_btcusdt_bookticker.csv") else { return };
-    let mut reader = Reader::open(&path, &Options::default()).expect("readable");
+    let mut reader = open(&path, &Options::default()).expect("readable");
     assert_eq!(
         reader.mapping().to_string(),
         "tick:{update_id} = {bid},{bid_qty},{ask},{ask_qty}; px:BTCUSDT = {bid},{bid_qty},{ask},{ask_qty}; time from local_ns"
@@ -282,7 +285,7 @@ fn the_other_recordings_are_read_to_the_end() {
         ("telecom_copenhagen/sms.csv", mapped("sms:{from}:{to}", None, Some("timestamp:s")), 24_333),
     ] {
         let Some(path) = recording(name) else { continue };
-        let rows: Result<Vec<Row>, FeedError> = Reader::open(&path, &options).expect(name).collect();
+        let rows: Result<Vec<Row>, FeedError> = open(&path, &options).expect(name).collect();
         assert_eq!(rows.unwrap_or_else(|error| panic!("{error}")).len(), count, "{name}");
     }
 }
@@ -291,7 +294,7 @@ fn the_other_recordings_are_read_to_the_end() {
 fn the_hour_that_repeats_is_replayed_as_an_hour() {
     let Some(path) = recording("machine_temperature_nab/machine_temperature_system_failure.csv") else { return };
     let mut pacer = Pacer::new("1x".parse().expect("a speed"));
-    let rows = Reader::open(&path, &mapped("{timestamp}", None, Some("timestamp"))).expect("readable");
+    let rows = open(&path, &mapped("{timestamp}", None, Some("timestamp"))).expect("readable");
     let dues: Vec<Duration> = rows.map(|row| pacer.due(row.expect("every row is good").time_ns)).collect();
     let five_minutes = Duration::from_secs(300);
     let steps: Vec<Duration> =
@@ -302,7 +305,7 @@ fn the_hour_that_repeats_is_replayed_as_an_hour() {
 #[test]
 fn the_counts_of_the_itch_file_are_those_it_was_published_with() {
     let Some(path) = recording("itch50_format_fixture/ex20101224.TEST_ITCH_50") else { return };
-    let mut reader = Reader::open(&path, &mapped("{type}", Some("{stock?}"), None)).expect("readable");
+    let mut reader = open(&path, &mapped("{type}", Some("{stock?}"), None)).expect("readable");
     assert_eq!(reader.format(), Format::Itch);
     let (mut counts, mut row, mut stocks) = (BTreeMap::new(), Row::default(), BTreeMap::new());
     let (mut times, mut number) = (Vec::new(), 0);

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Instant;
 
 use nix::sys::signal::{Signal, kill};
-use quorate::cli::status::ask::{Asker, Reply};
+use quorate::cli::resp_client::{Asker, Reply};
 use quorate::local_cluster::{LocalCluster, LocalOptions, PortBase, Ports};
 use serde_json::Value;
 

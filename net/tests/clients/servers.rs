@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use quorate::cli::status::ask::Asker;
+use quorate::cli::resp_client::Asker;
 use quorate::local_cluster::{Child, LocalCluster, LocalOptions, PortBase, Ports, Wait};
 use tempfile::TempDir;
 
 use crate::needs;
-use crate::settings::{STEADY, cluster_with_only, start_with_only};
+use crate::settings::{STEADY, cluster_with_only};
 use crate::tools::DEADLINE;
 
 /// Starts three nodes without a password.
@@ -38,7 +38,7 @@ pub(crate) fn standalone_cluster() -> LocalCluster {
 
 /// Starts a cluster with standalone listeners whose nodes get only `settings`, of which there is at least one.
 pub(crate) fn standalone_cluster_with(shape: LocalOptions, settings: &[&str]) -> LocalCluster {
-    start_with_only(LocalCluster::start_standalone, shape, settings)
+    cluster_with_only(LocalOptions { has_standalone: true, ..shape }, settings)
 }
 
 /// Returns the standalone ports of all nodes.

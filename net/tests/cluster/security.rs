@@ -11,7 +11,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use nix::sys::signal::Signal;
-use quorate::cli::status::ask::{Asker, Reply as Answer};
+use quorate::cli::resp_client::{Asker, Reply as Answer};
 use quorate::client::Security;
 use quorate::client::blocking::Client;
 use rustls::pki_types::pem::PemObject as _;

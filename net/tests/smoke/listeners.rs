@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
-use quorate::cli::status::ask::{Asker, Reply as Answer};
+use quorate::cli::resp_client::{Asker, Reply as Answer};
 use quorate::client::blocking::Client;
 use quorate::client::{ClientOptions, Security};
 

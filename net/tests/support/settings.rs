@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate::local_cluster::{LocalCluster, LocalError, LocalOptions};
+use quorate::local_cluster::{LocalCluster, LocalOptions};
 
 /// With these, no node fails over, misses its quorum or aborts a script because this machine is busy, and leaders stay
 /// where they are.
@@ -17,15 +17,6 @@ pub(crate) const STEADY: [&str; 4] = [
 
 /// Starts a cluster whose nodes all get `settings`, each as `key=value`.
 pub(crate) fn cluster_with_only(shape: LocalOptions, settings: &[&str]) -> LocalCluster {
-    start_with_only(LocalCluster::start, shape, settings)
-}
-
-/// As [`cluster_with_only`], with the function that starts it.
-pub(crate) fn start_with_only(
-    start: fn(&LocalOptions) -> Result<LocalCluster, LocalError>,
-    shape: LocalOptions,
-    settings: &[&str],
-) -> LocalCluster {
     static COUNT: AtomicUsize = AtomicUsize::new(0);
     let name = format!("quorate-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
     let wrapper = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
@@ -35,7 +26,7 @@ pub(crate) fn start_with_only(
     let written =
         Command::new("sh").args(["-c", r#"echo "$0" >"$1" && chmod +x "$1""#, &script]).arg(&wrapper).status();
     assert!(written.expect("sh exists").success());
-    let cluster = start(&LocalOptions { binary: Some(wrapper.clone()), ..shape });
+    let cluster = LocalCluster::start(&LocalOptions { binary: Some(wrapper.clone()), ..shape });
     std::fs::remove_file(wrapper).expect("a file of our own");
     cluster.expect("the nodes start")
 }

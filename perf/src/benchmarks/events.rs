@@ -7,7 +7,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use anyhow::{Result, bail, ensure};
-use quorate::cli::status::ask::{Asker, Reply};
+use quorate::cli::resp_client::{Asker, Reply};
 use serde::Serialize;
 
 use crate::clock::{Clock as _, OsClock};

@@ -11,7 +11,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
-use quorate::cli::status::ask::Reply;
+use quorate::cli::resp_client::Reply;
 use quorate::machine::{Machine as _, Machines};
 use quorate_engine::machine::command::{Command, Op};
 

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use quorate::cli::status::ask::Asker;
+use quorate::cli::resp_client::Asker;
 use serde::Deserialize;
 
 use crate::benchmarks::throughput::load_keys;

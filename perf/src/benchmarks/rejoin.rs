@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use quorate::cli::events;
-use quorate::cli::status::ask::Asker;
+use quorate::cli::resp_client::Asker;
 use serde::Serialize;
 
 use crate::clients::resp::{Promise, RespDriver};

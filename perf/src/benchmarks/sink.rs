@@ -12,7 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use quorate::cli::status::ask::{Asker, Reply};
+use quorate::cli::resp_client::{Asker, Reply};
 use quorate::local_cluster::Wait;
 use serde::Serialize;
 

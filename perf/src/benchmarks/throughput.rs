@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use quorate::cli::status::ask::Reply;
+use quorate::cli::resp_client::Reply;
 use serde::Serialize;
 
 use crate::report::Report;

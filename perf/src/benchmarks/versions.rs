@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use quorate::cli::status::ask::Reply;
+use quorate::cli::resp_client::Reply;
 
 use crate::load::Figures;
 use crate::report::Report;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use fastrand::Rng;
-use quorate::cli::status::ask::{AskError, Asker, Reply};
+use quorate::cli::resp_client::{AskError, Asker, Reply};
 use quorate::client::ClientOptions;
 use quorate::client::blocking::{Client as Native, RequestError, Value};
 use quorate_engine::machine::command::{Command, Op};

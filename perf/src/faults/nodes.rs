@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate::cli::events;
-use quorate::cli::status::ask::{AskError, Asker, Reply};
+use quorate::cli::resp_client::{AskError, Asker, Reply};
 use quorate::cli::status::ask_node;
 use quorate::client::Security;
 use quorate::local_cluster::{Member, NodeFile, Wait};

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quorate::cli::status::ask::Asker;
+use quorate::cli::resp_client::Asker;
 use quorate::cli::status::ask_node;
 use quorate::client::ClientOptions;
 use quorate::config::Config;

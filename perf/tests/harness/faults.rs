@@ -12,7 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Result, anyhow, bail, ensure};
-use quorate::cli::status::ask::{AskError, Asker, Reply};
+use quorate::cli::resp_client::{AskError, Asker, Reply};
 use quorate::local_cluster::Wait;
 use quorate_perf::faults::clients::Commands;
 use quorate_perf::faults::network::{Cut, Network};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use quorate::cli::status::ask::{Asker, Reply};
+use quorate::cli::resp_client::{Asker, Reply};
 use quorate::client::Security;
 use quorate_perf::faults::network::{Network, address_of};
 use quorate_perf::faults::nodes::{Nodes, Shape};

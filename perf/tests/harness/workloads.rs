@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use quorate::cli::status::ask::{Asker, Reply};
+use quorate::cli::resp_client::{Asker, Reply};
 use quorate_perf::nodes::{CORE_NODES, Nodes, Shape};
 use quorate_perf::process::{READY_WITHIN, TempFolder, await_ready, find_program};
 use serde_json::Value;

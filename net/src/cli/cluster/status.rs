@@ -1,6 +1,5 @@
 //! `quorate status`: the state of a cluster, asked of all its nodes.
 
-mod build;
 mod links;
 mod machines;
 mod modes;
@@ -14,21 +13,19 @@ use clap::Args;
 use quorate_engine::control::tolerance::Tolerance;
 use quorate_engine::flat::FlatMap;
 use quorate_engine::machine::custom::MachineReport;
-use quorate_server::report::{Answer, Report};
+use quorate_server::report::{Answer, NodeStatus, Report};
 use serde_json::Value;
 
 use crate::cli::endpoint::Door;
-use crate::cli::nodes::{ask_json, parse_report};
+use crate::cli::nodes::{ask_json, ask_status};
 use crate::cli::resp_client::{AskError, Asker};
 use crate::cli::terminal::{Paint, Stream, escaped, write_output};
 use crate::cli::{Exit, Failure};
-use build::Build;
 use links::Links;
 use modes::Modes;
 
 pub use crate::cli::endpoint::TIMEOUT;
 pub use crate::cli::nodes::ask_node;
-pub use crate::cli::resp_client as ask;
 
 /// Arguments of `quorate status`.
 #[derive(Debug, Args)]
@@ -130,7 +127,7 @@ struct Survey {
 }
 
 fn ask_nodes(endpoint: &Door) -> Result<Survey, AskError> {
-    let NodeStatus { mut report, build, mut machines, sink } = ask_status(&mut endpoint.open()?)?;
+    let NodeStatus { mut report, version, commit, mut machines, sink_trouble, .. } = ask_status(&mut endpoint.open()?)?;
     let own = report.node;
     for node in &mut report.nodes {
         if node.id == own && !is_reachable(&node.address) {
@@ -139,23 +136,22 @@ fn ask_nodes(endpoint: &Door) -> Result<Survey, AskError> {
     }
     let others: Vec<(u16, String)> =
         report.nodes.iter().filter(|node| node.id != own).map(|node| (node.id, node.address.clone())).collect();
-    let mut builds: FlatMap<u16, Build> = build.map(|build| (own, build)).into_iter().collect();
+    let mut builds: FlatMap<u16, Build> = [(own, Build { version, commit })].into_iter().collect();
     let mut sinks = BTreeMap::new();
-    sinks.extend(sink.map(|trouble| (own, trouble)));
+    sinks.extend(sink_trouble.map(|trouble| (own, trouble)));
     let mut answers = BTreeMap::new();
     std::thread::scope(|scope| {
         let asked: Vec<_> =
             others.iter().map(|(id, address)| (*id, scope.spawn(move || ask_other(*id, address, endpoint)))).collect();
         for (id, thread) in asked {
-            let mut status = thread.join().unwrap_or_else(|_| Err("the status query panicked".to_owned()));
-            if let Some(build) = status.as_mut().ok().and_then(|status| status.build.take()) {
-                builds.insert(id, build);
-            }
-            if let Ok(status) = &mut status {
-                machines.add(std::mem::take(&mut status.machines));
-                sinks.extend(status.sink.take().map(|trouble| (id, trouble)));
-            }
-            answers.insert(id, status.map(|status| status.report));
+            let status = thread.join().unwrap_or_else(|_| Err("the status query panicked".to_owned()));
+            let answer = status.map(|status| {
+                builds.insert(id, Build { version: status.version, commit: status.commit });
+                machines.add(status.machines);
+                sinks.extend(status.sink_trouble.map(|trouble| (id, trouble)));
+                status.report
+            });
+            answers.insert(id, answer);
         }
     });
     Ok(Survey { asked: report, answers, builds, machines, sinks })
@@ -171,21 +167,10 @@ fn ask_other(id: u16, address: &str, endpoint: &Door) -> Result<NodeStatus, Stri
     }
 }
 
-struct NodeStatus {
-    report: Report,
-    build: Option<Build>,
-    machines: MachineReport,
-    sink: Option<String>,
-}
-
-fn ask_status(asker: &mut Asker) -> Result<NodeStatus, AskError> {
-    let text = asker.ask_text(&[b"NODE", b"STATUS"])?;
-    Ok(NodeStatus {
-        report: parse_report(&text, asker)?,
-        build: Build::of(&text),
-        machines: machines::parse(&text),
-        sink: sinks::parse(&text),
-    })
+/// What a node runs.
+struct Build {
+    version: String,
+    commit: String,
 }
 
 /// Whether others can connect to an address: a node that listens everywhere tells no address of its own.

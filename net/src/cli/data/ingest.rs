@@ -14,8 +14,8 @@ use crate::cli::login::Login;
 use crate::cli::terminal::{Paint, Stream, Tone, escaped, write_output};
 use crate::cli::{Exit, Failure};
 use crate::connectors::feed::{CommandTemplate, Dialect, WriteText};
-use crate::connectors::ingest::address::parse_source;
-use crate::connectors::ingest::{Notice, Origin, Plan, Settings, Source, Tally, Tuning, forget, run_with};
+use crate::connectors::ingest::address::parse_origin;
+use crate::connectors::ingest::{self, FeedKind, Notice, Origin, Settings, Tally, Tuning, forget};
 
 /// Arguments of `quorate ingest`.
 #[derive(Debug, Args)]
@@ -80,12 +80,12 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    fn origin(&self) -> Result<Source, &'static str> {
+    fn origin(&self) -> Result<Origin, &'static str> {
         if !self.surplus.is_empty() {
             return Err("expected one origin, found several arguments; quote values that contain spaces");
         }
-        let origin = parse_source(&self.origin)?;
-        if !matches!(origin, Source::Other(Origin::Lines))
+        let origin = parse_origin(&self.origin)?;
+        if !matches!(origin, Origin::Lines)
             && (self.format != FormatName::Ndjson
                 || self.text != TextOptions::default()
                 || self.times != TimeOptions::default())
@@ -131,17 +131,18 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         Ack::Coherent => Level::Coherent,
         Ack::Sink => Level::Sink,
     };
-    let plan = Plan {
+    let plan = Settings {
         writes,
+        commands: arguments.command.clone(),
+        tombstones: arguments.tombstone.clone(),
         sequence: arguments.sequence.clone(),
         source: arguments.source.clone(),
+        time: arguments.times.time.clone(),
         level,
         skips: arguments.skip,
+        kind: FeedKind::of(&origin),
     };
-    let plan = Settings::new(plan, &origin)
-        .with_time(arguments.times.time.clone())
-        .with_commands(&arguments.command, &arguments.tombstone);
-    let plan = plan.map_err(|why| Failure::new(Exit::Usage, anyhow::anyhow!(why)))?;
+    plan.check().map_err(|why| Failure::new(Exit::Usage, anyhow::anyhow!(why)))?;
     let client = log_in(&arguments.connect, WINDOW_DEFAULT, &arguments.login)?;
     let is_interrupted = stop_flag()?;
     let is_over = || is_interrupted.load(Ordering::Relaxed);
@@ -155,7 +156,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
             .map(|()| Exit::Done)
             .map_err(|why| Failure::new(Exit::Failed, anyhow::anyhow!("{}", escaped(&why))));
     }
-    let result = run_with(&origin, (&plan, tuning), client, &is_over, &mut |notice| console.show(notice));
+    let result = ingest::run(&origin, (&plan, tuning), client, &is_over, &mut |notice| console.show(notice));
     console.end_interval();
     if let Some(tally) = console.tally {
         write_output(&console.summary(&Tally { problems: tally.problems + u64::from(result.is_err()), ..tally }))?;

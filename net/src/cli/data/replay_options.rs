@@ -206,7 +206,7 @@ impl ReplayOptions {
         writes.extend(fields.iter().map(|field| WriteText { key: "{@line}".into(), value: Some((*field).into()) }));
         let options = Options { format: self.format.map(FormatName::format), writes, time: self.times.time.clone() };
         let dialect = Dialect { date_order: self.times.date_order, ..self.text.dialect() };
-        let mut reader = Reader::open_commands(path, (&options, commands), &dialect).map_err(usage)?;
+        let mut reader = Reader::open(path, (&options, commands), &dialect).map_err(usage)?;
         reader.detect_time_form();
         if path.is_file() {
             reader.put_oldest_first().map_err(usage)?;

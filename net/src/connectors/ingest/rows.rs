@@ -79,7 +79,7 @@ pub(super) fn read_standard_input(
     events: &SyncSender<Event>,
 ) -> Result<(), FeedError> {
     let options = Options { format: Some(tuning.format), ..options(plan) };
-    let mut reader = Reader::open_commands(Path::new("-"), (&options, &plan.commands), &tuning.dialect)?;
+    let mut reader = Reader::open(Path::new("-"), (&options, &plan.commands), &tuning.dialect)?;
     let mut row = Row::default();
     loop {
         let read = reader.read(&mut row);

@@ -1,31 +1,35 @@
-//! A [`Plan`] with the command templates, for which that public type has no room.
+//! What ingest writes for each message of a feed.
 
 use quorate_client::wire::Level;
 
+use super::Origin;
 use super::lanes::WhenDenied;
-use super::{Origin, Plan, Source};
 use crate::connectors::feed::{CommandTemplate, WRITES_MAX, WriteText, is_key_field};
 
-/// How the messages of one feed are mapped, deduplicated and written. See [`Plan`] for the common fields.
+/// How the messages of one feed are mapped, deduplicated and written.
 #[derive(Clone)]
 pub(crate) struct Settings {
-    pub(super) writes: Vec<WriteText>,
+    pub(crate) writes: Vec<WriteText>,
     /// Sent after `writes`.
-    pub(super) commands: Vec<CommandTemplate>,
+    pub(crate) commands: Vec<CommandTemplate>,
     /// Sent for a message without a value.
-    pub(super) tombstones: Vec<CommandTemplate>,
-    pub(super) sequence: Option<String>,
-    pub(super) source: Option<String>,
+    pub(crate) tombstones: Vec<CommandTemplate>,
+    /// The column with the sequence number; `None` uses the origin's own number, if any.
+    pub(crate) sequence: Option<String>,
+    /// The name that scopes sequence numbers, and identifies this reader to brokers. `None` derives it from the origin.
+    pub(crate) source: Option<String>,
     /// See [`Options::time`](crate::connectors::feed::Options::time).
-    pub(super) time: Option<String>,
-    pub(super) level: Level,
-    pub(super) skips: bool,
-    pub(super) kind: FeedKind,
+    pub(crate) time: Option<String>,
+    pub(crate) level: Level,
+    /// Whether messages that make no write are acknowledged before any other has made one, and those for a state machine or a
+    /// stream that does not exist are discarded.
+    pub(crate) skips: bool,
+    pub(crate) kind: FeedKind,
 }
 
 /// How a feed delivers its messages.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum FeedKind {
+pub(crate) enum FeedKind {
     /// Once, without numbers or keys.
     Lines,
     /// At least once, with numbers.
@@ -34,26 +38,20 @@ pub(super) enum FeedKind {
     Mqtt,
 }
 
+impl FeedKind {
+    pub(crate) fn of(origin: &Origin) -> Self {
+        match origin {
+            Origin::Lines => Self::Lines,
+            Origin::Mqtt(..) => Self::Mqtt,
+            Origin::Kafka(_) | Origin::Nats(..) => Self::Log,
+        }
+    }
+}
+
 impl Settings {
-    pub(crate) fn new(Plan { writes, sequence, source, level, skips }: Plan, feed: &Source) -> Self {
-        let kind = match feed {
-            Source::Other(Origin::Lines) => FeedKind::Lines,
-            Source::Other(Origin::Mqtt(..)) => FeedKind::Mqtt,
-            Source::Kafka(_) | Source::Other(Origin::Nats(..)) => FeedKind::Log,
-        };
-        Self { writes, commands: Vec::new(), tombstones: Vec::new(), sequence, source, time: None, level, skips, kind }
-    }
-
-    pub(crate) fn with_time(self, time: Option<String>) -> Self {
-        Self { time, ..self }
-    }
-
-    /// Adds the commands for messages and for tombstones, if they fit the feed.
-    pub(crate) fn with_commands(
-        self,
-        commands: &[CommandTemplate],
-        tombstones: &[CommandTemplate],
-    ) -> Result<Self, String> {
+    /// Checks that the commands for messages and for tombstones fit the feed.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let Self { commands, tombstones, .. } = self;
         let count = tombstones.len().max(self.writes.len() + commands.len());
         let has_keys = commands.iter().flat_map(CommandTemplate::fields).any(is_key_field);
         if count > WRITES_MAX {
@@ -68,7 +66,7 @@ impl Settings {
         {
             Err(format!("a tombstone has no field `{field}`; use {{@key}} in --tombstone"))
         } else {
-            Ok(Self { commands: commands.to_vec(), tombstones: tombstones.to_vec(), ..self })
+            Ok(())
         }
     }
 
@@ -139,11 +137,18 @@ mod tests {
     #[test]
     fn derived_names_are_stable() {
         let name = |command: Option<&str>| {
-            let writes = vec![WriteText { key: "k".into(), value: None }];
-            let plan = Plan { writes, sequence: None, source: None, level: Level::Commit, skips: false };
-            let commands: Vec<_> = command.iter().map(|text| CommandTemplate::parse(text).unwrap()).collect();
-            let settings = Settings::new(plan, &Source::Other(Origin::Lines)).with_commands(&commands, &[]);
-            settings.unwrap().reader_name("feed", "cluster")
+            let settings = Settings {
+                writes: vec![WriteText { key: "k".into(), value: None }],
+                commands: command.iter().map(|text| CommandTemplate::parse(text).unwrap()).collect(),
+                tombstones: Vec::new(),
+                sequence: None,
+                source: None,
+                time: None,
+                level: Level::Commit,
+                skips: false,
+                kind: FeedKind::Lines,
+            };
+            settings.reader_name("feed", "cluster")
         };
         assert_eq!(name(None), "quorate-e1190d61");
         assert_eq!(name(Some("INCR  '{k}'")), "quorate-3b974ae3");

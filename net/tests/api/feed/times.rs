@@ -1,6 +1,6 @@
 //! Times as markets and sensors write them.
 
-use quorate::feed::{DateOrder, Reader};
+use quorate::feed::{DateOrder, Dialect, Reader};
 
 use super::dialects::read_with;
 use super::mapped;
@@ -9,7 +9,8 @@ use super::mapped;
 fn read(column: &str, times: &[&str]) -> (Vec<Option<i64>>, String) {
     let text = std::io::Cursor::new(format!("id;{column}\n1;{}\n", times.join("\n1;")));
     let mut reader =
-        Reader::from_read("f", Box::new(text), &mapped("id", None, Some(column))).expect("it has a header");
+        Reader::from_read_with("f", Box::new(text), &mapped("id", None, Some(column)), &Dialect::default())
+            .expect("it has a header");
     (reader.by_ref().map(|row| Some(row.ok()?.time_ns? / 1_000_000)).collect(), reader.take_warnings().concat())
 }
 

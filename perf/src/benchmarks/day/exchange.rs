@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use quorate::cli::events;
-use quorate::cli::status::ask::{Asker, Reply};
+use quorate::cli::resp_client::{Asker, Reply};
 
 use super::orders;
 use crate::benchmarks::disturb::feed::{Feed, Figures};

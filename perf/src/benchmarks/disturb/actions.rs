@@ -6,7 +6,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use quorate::cli::status::ask::Reply;
+use quorate::cli::resp_client::Reply;
 
 use super::data::{KEYS, LOADED_KEYS, SMALL_VALUE, SORTED_SET, STREAM, Stage, TAG, Template, item, items};
 use super::servers::poll;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use quorate::cli::status::ask::Reply;
+use quorate::cli::resp_client::Reply;
 
 use super::feed;
 use super::servers::{Absent, Servers};

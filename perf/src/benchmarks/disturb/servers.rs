@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use quorate::cli::events;
-use quorate::cli::status::ask::{Asker, Reply};
+use quorate::cli::resp_client::{Asker, Reply};
 use serde_json::Value;
 
 use super::turns::Reading;

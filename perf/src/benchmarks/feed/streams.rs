@@ -4,7 +4,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use quorate::cli::status::ask::Asker;
+use quorate::cli::resp_client::Asker;
 
 use super::{Client, TIMEOUT};
 use crate::histogram::Latencies;

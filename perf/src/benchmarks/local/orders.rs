@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::future::try_join;
 use futures_util::stream::{self, StreamExt as _};
-use quorate::cli::status::ask::Reply;
+use quorate::cli::resp_client::Reply;
 use quorate::client::follow::{StreamCursor, StreamId};
 use quorate::client::tokio::{Client, Follower};
 use quorate::machine::Machine as _;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use quorate::cli::status::ask::{AskError, Asker, Reply};
+use quorate::cli::resp_client::{AskError, Asker, Reply};
 use quorate::client::{ClientOptions, Security, TlsError, polling};
 use quorate_engine::slots::SLOT_COUNT;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};

@@ -1,58 +1,23 @@
 //! The state of a node as JSON, and the replies that are made of it.
 
 use quorate_engine::cold::ColdSort;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{Incarnation, NodeId};
 use quorate_engine::machine::answer::Answer;
-use quorate_engine::machine::custom::MachineReport;
 use quorate_engine::router::{Route, RoutingTable};
 use quorate_engine::serving::incarnation_names;
 use quorate_engine::{GroupState, GroupStatus, MemberStatus, Standing};
 use quorate_resp::Encoder;
-use serde::{Deserialize, Serialize};
 
 use super::CpuView;
 use super::cluster::Map;
 use crate::context::cluster_time;
 use crate::context::exchange::{CoreRole, CoreView};
 use crate::context::sink_queue::SinkQueue;
-use crate::report::{DRAIN_NOTE, GroupEntry, NodeEntry, Report, UNREACHABLE, UP};
+use crate::report::{DRAIN_NOTE, GroupEntry, NodeEntry, NodeStatus, Report, UNREACHABLE, UP};
 use crate::version::{COMMIT, VERSION};
 
 const SLOW_LOG_NOTE: &str =
     "slow disk: its write-ahead log lags far behind those of other nodes, so they lead; check node.data_dir";
-
-/// [`Report`] is public, and cannot gain a field.
-#[derive(Serialize)]
-struct Versioned {
-    #[serde(flatten)]
-    report: Report,
-    /// Tells a native client which commands every node can decode.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    feature_version: Option<FeatureVersion>,
-    version: &'static str,
-    commit: &'static str,
-    #[serde(skip_serializing_if = "MachineReport::is_empty")]
-    machines: MachineReport,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    sink_trouble: Option<String>,
-}
-
-fn to_json(
-    report: Report,
-    feature_version: Option<FeatureVersion>,
-    machines: MachineReport,
-    sink_trouble: Option<String>,
-) -> String {
-    crate::json::to_string(&Versioned {
-        report,
-        feature_version,
-        version: VERSION,
-        commit: COMMIT,
-        machines,
-        sink_trouble,
-    })
-}
 
 /// Returns the node, and the groups of this CPU, as one JSON object.
 pub(crate) fn report(cpu: CpuView<'_>) -> String {
@@ -103,8 +68,14 @@ pub(crate) fn report(cpu: CpuView<'_>) -> String {
         nodes,
         groups,
     };
-    let sink_trouble = cpu.env.shared.sink_queue.as_ref().and_then(SinkQueue::trouble);
-    to_json(report, Some(cpu.env.shared.feature_version()), cpu.shard.engine().machine_report(), sink_trouble)
+    crate::json::to_string(&NodeStatus {
+        report,
+        feature_version: Some(cpu.env.shared.feature_version().number()),
+        version: VERSION.to_owned(),
+        commit: COMMIT.to_owned(),
+        machines: cpu.shard.engine().machine_report(),
+        sink_trouble: cpu.env.shared.sink_queue.as_ref().and_then(SinkQueue::trouble),
+    })
 }
 
 /// Returns a warning if the node's state in the consistent core is abnormal.
@@ -177,32 +148,17 @@ fn group(status: &GroupStatus, directory: &RoutingTable, is_registered: bool) ->
     }
 }
 
-/// Puts the reports of all CPUs together: they differ in their groups only.
-fn merge(answers: &[&[u8]]) -> Option<Report> {
-    let mut reports = answers.iter().map(|answer| serde_json::from_slice::<Report>(text_of(answer)?).ok());
-    let mut all = reports.next()??;
-    for report in reports {
-        all.groups.extend(report?.groups);
+/// Puts the reports of all CPUs together: they differ in their groups and machines only.
+fn merge(answers: &[&[u8]]) -> Option<NodeStatus> {
+    let mut parts = answers.iter().map(|answer| serde_json::from_slice::<NodeStatus>(text_of(answer)?).ok());
+    let mut all = parts.next()??;
+    for part in parts {
+        let NodeStatus { report, machines, .. } = part?;
+        all.report.groups.extend(report.groups);
+        all.machines.add(machines);
     }
-    all.groups.cold_sort_by_key(|group| group.group);
+    all.report.groups.cold_sort_by_key(|group| group.group);
     Some(all)
-}
-
-fn merge_machines(answers: &[&[u8]]) -> MachineReport {
-    #[derive(Deserialize)]
-    struct Part {
-        machines: MachineReport,
-    }
-    let mut all = MachineReport::default();
-    let parts = answers.iter().filter_map(|answer| serde_json::from_slice::<Part>(text_of(answer)?).ok());
-    parts.for_each(|part| all.add(part.machines));
-    all
-}
-
-/// Every CPU reports the same.
-fn sink_trouble_of(answers: &[&[u8]]) -> Option<String> {
-    let first: serde_json::Value = serde_json::from_slice(text_of(answers.first()?)?).ok()?;
-    first["sink_trouble"].as_str().map(String::from)
 }
 
 fn text_of(answer: &[u8]) -> Option<&[u8]> {
@@ -224,9 +180,7 @@ pub(crate) fn write_stats(answers: &[&[u8]], _: &[u8], out: &mut Encoder<'_, Vec
 pub(crate) fn write_node(answers: &[&[u8]], _: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
     match answers {
         [answer] if let Some(text) = text_of(answer) => out.bulk(text),
-        _ if let Some(all) = merge(answers) => {
-            out.text(&to_json(all, None, merge_machines(answers), sink_trouble_of(answers)))
-        }
+        _ if let Some(all) = merge(answers) => out.text(&crate::json::to_string(&all)),
         _ => out.error(NO_REPORT),
     }
 }
@@ -256,7 +210,7 @@ pub(crate) fn write_logs(answers: &[&[u8]], wanted: &[u8], out: &mut Encoder<'_,
 
 /// Begins a list of the group that is `wanted`, or of all if that is empty. Returns its elements.
 fn begin_groups(answers: &[&[u8]], wanted: &[u8], out: &mut Encoder<'_, Vec<u8>>) -> Vec<GroupEntry> {
-    let Some(Report { mut groups, .. }) = merge(answers) else {
+    let Some(Report { mut groups, .. }) = merge(answers).map(|status| status.report) else {
         out.error(NO_REPORT);
         return Vec::new();
     };

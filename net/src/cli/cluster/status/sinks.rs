@@ -2,15 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-
 use crate::cli::terminal::{Paint, Tone, escaped};
-
-/// Reads the reply to `NODE STATUS`.
-pub(super) fn parse(status: &str) -> Option<String> {
-    let status: Value = serde_json::from_slice(status.as_bytes()).ok()?;
-    status["sink_trouble"].as_str().map(String::from)
-}
 
 /// Returns a paragraph that starts with an empty line, or nothing.
 pub(super) fn render(troubles: &BTreeMap<u16, String>, paint: Paint) -> String {

@@ -175,7 +175,7 @@ impl Tally {
         );
         // Behind the lines of the seconds, if there were any.
         let separator = if self.elapsed() >= Duration::from_secs(1) { "\n" } else { "" };
-        let mut out = format!(
+        format!(
             "{separator}rows          {} ({} acknowledged)\n\
              writes        {}\n\
              acknowledged  {}\n\
@@ -193,8 +193,7 @@ impl Tally {
             grouped(self.overloads),
             grouped(rounded(self.per_second())),
             self.elapsed().as_secs_f64(),
-        );
-        out
+        )
     }
 
     /// Writes the summary for programs.

@@ -30,7 +30,7 @@ pub(super) fn run(recording: &Recording, options: &LocalOptions, duration: Durat
     let listener = listen().map_err(failed)?;
     let port = listener.local_addr().map_err(failed)?.port();
     let origins = ["127.0.0.1", "localhost"].map(|host| format!("http://{host}:{port}"));
-    on_started(LocalCluster::start_with_http(options, &origins), |cluster| {
+    on_started(LocalCluster::start(&LocalOptions { http_origins: origins.to_vec(), ..options.clone() }), |cluster| {
         let feeds: Vec<String> = cluster.nodes().iter().filter_map(LocalNode::feed_url).collect();
         let page = PAGE.replace("{feeds}", &feeds.join(" "));
         let _page = Service::page(listener, page).map_err(failed)?;
