@@ -1,30 +1,33 @@
 //! The command line: one binary, one file per subcommand.
 //!
 //! A subcommand takes its parsed arguments, writes what it was asked for to standard output and everything else to standard
-//! error, and returns `Ok(Exit)` or a [`Failure`]. Nothing here ends the process: [`run`] returns the exit code and
+//! error, and returns `Ok(Exit)` or a `Failure`. Nothing here ends the process: [`run`] returns the exit code and
 //! `main` passes it on.
 
 mod cert;
 mod cgroup;
 pub(crate) mod cluster;
-pub mod config;
+mod config;
 pub(crate) mod data;
-pub mod demo;
-pub mod dev;
-pub mod endpoint;
+mod demo;
+mod dev;
+pub(crate) mod endpoint;
 mod generate;
+#[doc(hidden)]
 pub mod local_cluster;
 mod login;
 mod nodes;
 mod redis_files;
+#[doc(hidden)]
 pub mod resp_client;
 mod secrets;
 mod signals;
-pub mod start;
-pub mod start_flags;
+mod start;
+mod start_flags;
 #[cfg(target_os = "linux")]
 mod teardown;
-pub mod terminal;
+pub(crate) mod terminal;
+#[doc(hidden)]
 pub mod version;
 
 use std::ffi::OsString;
@@ -32,21 +35,21 @@ use std::io;
 
 pub use crate::program::Exit;
 use clap::{Parser, Subcommand};
-pub use cluster::event_summary as happenings;
 use cluster::partition;
 use cluster::safe_to_stop;
 use cluster::stop;
 use cluster::top;
 use cluster::upgrade;
-pub use cluster::{core, drain, events, status};
+use cluster::{core, drain};
+#[doc(hidden)]
+pub use cluster::{events, status};
 use data::backup;
 use data::copy;
 use data::export;
 use data::machine;
 use data::restore;
 use data::sink;
-pub use data::{ingest, replay, replay_options};
-pub use endpoint as door;
+use data::{ingest, replay};
 use quorate_engine::machine::custom::Machines;
 use quorate_server::config::ConfigErrors;
 use secrets::Secrets;
@@ -122,6 +125,7 @@ enum Command {
 /// Why a subcommand did not do what it was asked.
 #[derive(Debug, Error)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum Failure {
     /// The configuration is wrong.
     #[error(transparent)]
@@ -214,7 +218,7 @@ pub fn run_with(machines: Machines, arguments: impl IntoIterator<Item = OsString
     let ended = match cli.command {
         Command::Start(arguments) => {
             crate::cli::local_cluster::follow_parent();
-            start::run_with(machines, &arguments)
+            start::run(machines, &arguments)
         }
         Command::Stop(arguments) => stop::run(&arguments),
         Command::Backup(arguments) => backup::run(&machines, &arguments),

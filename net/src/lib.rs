@@ -25,13 +25,9 @@
 //! | Purpose | Modules |
 //! |---|---|
 //! | Connect to a cluster: blocking, from an event loop, or with Tokio | [`client`] |
-//! | Run a node | [`node`], [`config`], [`control`] |
+//! | Run a node | [`node`], [`config`] |
 //! | Replicate your own state machine | [`machine`], [`Node::builder`](node::Node::builder), [`cli::run_with`] |
 //! | Replay its journal, and read archives of its streams | [`archive`] |
-//! | Start a temporary cluster for tests | [`local_cluster`] |
-//! | Load files and consume brokers | [`feed`], [`ingest`] |
-//! | Encode and decode requests and status reports | [`resp`], [`wire`], [`report`] |
-//! | io_uring, epoll and clocks | [`transport`], [`clock`] |
 //! | The `quorate` command | [`cli`] |
 
 // The exchange demo includes the example book, which imports from this crate by name.
@@ -41,18 +37,21 @@ pub mod cli;
 mod connectors;
 mod program;
 
-pub use cli::local_cluster;
-pub use connectors::{feed, ingest};
 #[doc(inline)]
 pub use quorate_client as client;
 #[doc(inline)]
-pub use quorate_client::{clock, wire};
-#[doc(inline)]
 pub use quorate_engine::machine::custom as machine;
 #[doc(inline)]
-pub use quorate_resp as resp;
-#[doc(inline)]
-pub use quorate_server::{archive, config, control, node, report, transport};
+pub use quorate_server::{archive, config, node};
+// For the tests, the benchmarks and the fuzz targets. These are not a stable API.
+#[doc(hidden)]
+pub use {
+    cli::local_cluster,
+    connectors::feed,
+    quorate_client::{clock, wire},
+    quorate_resp as resp,
+    quorate_server::{io::transport, report},
+};
 
 /// Compiles the examples in `docs/embedding.md`, and runs its in-process cluster.
 #[cfg(doctest)]

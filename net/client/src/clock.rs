@@ -42,7 +42,6 @@ pub fn wall_clock_ns() -> u64 {
 }
 
 /// Reads both clocks at the same moment. Retries a few times if the thread was preempted in between.
-#[doc(hidden)]
 pub fn now_and_wall_clock_ns() -> (Instant, u64) {
     let read = || (now(), wall_clock_ns(), now());
     let is_close = |(before, _, after): &(Instant, u64, Instant)| after.since(*before).as_millis() == 0;
@@ -51,13 +50,11 @@ pub fn now_and_wall_clock_ns() -> (Instant, u64) {
 }
 
 /// Returns the processor time that the calling thread has used.
-#[doc(hidden)]
 pub fn thread_time() -> std::time::Duration {
     std::time::Duration::from_nanos(read_ns(ClockId::CLOCK_THREAD_CPUTIME_ID))
 }
 
 /// Makes all clocks of the calling thread stand at `now`. `None` restores those of the operating system.
-#[doc(hidden)]
 pub fn simulate(now: Option<Instant>) {
     SIMULATED.set(now);
 }

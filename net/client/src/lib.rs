@@ -2,7 +2,7 @@
 //!
 //! [`polling`] never blocks: the caller submits commands and polls for completions, which arrive in any order.
 //! [`blocking`] wraps it and executes one command at a time. `tokio`, behind the feature of that name, is cloneable and
-//! asynchronous. [`wire`] is the protocol that all speak.
+//! asynchronous.
 //!
 //! With `quorate dev` running:
 //!
@@ -45,14 +45,15 @@
 //! Single owner; a client is `Send`.
 
 pub mod blocking;
-pub mod clock;
+
 pub mod follow;
 pub mod polling;
 #[cfg(feature = "tokio")]
 pub mod tokio;
-pub mod wire;
 
-// Hidden items, here and elsewhere, are shared with the `quorate` crate and are not a stable API.
+// Hidden items are shared with Quorate's other crates, and are not a stable API.
+#[doc(hidden)]
+pub mod clock;
 #[doc(hidden)]
 pub mod retry;
 #[doc(hidden)]
@@ -63,6 +64,8 @@ pub mod tls;
 pub mod trust;
 #[doc(hidden)]
 pub mod verdict;
+#[doc(hidden)]
+pub mod wire;
 #[doc(hidden)]
 pub mod wording;
 
@@ -91,14 +94,13 @@ use quorate_engine::machine::extension::Extension;
 use thiserror::Error;
 
 use crate::clock::now;
-use crate::wire::{
-    About, BodyLimits, CLUSTER_BYTES_MAX, DecodeError, Level, PASSWORD_BYTES_MAX, RefusalCode, RejectCode, RequestHead,
-};
+use crate::wire::{About, BodyLimits, CLUSTER_BYTES_MAX, PASSWORD_BYTES_MAX, RequestHead};
 
 pub use backoff::Backoff;
 pub use blocking::cache::{CopyCounts, CopyOptions};
 pub use security::Security;
 pub use trust::TlsError;
+pub use wire::{DecodeError, Level, RefusalCode, RejectCode};
 
 /// Maximum number of outstanding commands per client.
 pub const WINDOW_MAX: usize = 1 << 20;

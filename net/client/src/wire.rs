@@ -37,7 +37,6 @@
 mod control;
 mod decode;
 mod error;
-#[doc(hidden)]
 pub mod fragments;
 mod frames;
 mod header;
@@ -54,18 +53,15 @@ use quorate_engine::message::{Envelope, Message};
 use quorate_engine::serving::REQUEST_BYTES_MAX;
 
 pub use control::Control;
-#[doc(hidden)]
-pub use decode::NUMBER_MAX;
-pub use decode::decode;
+pub use decode::{NUMBER_MAX, decode};
 pub use error::DecodeError;
 pub use frames::{FrameReader, Frames, REMAINDER_KEPT_BYTES};
 pub use header::{HEADER_BYTES, MAGIC, WIRE_VERSION};
 pub(crate) use hello::join_login;
-#[doc(hidden)]
-pub use hello::split_login;
+
 pub use hello::{
     ADDRESS_BYTES_MAX, AddressList, CLUSTER_BYTES_MAX, Hello, NODES_MAX, PASSWORD_BYTES_MAX, Reject, RejectCode, Role,
-    Welcome, push_address,
+    Welcome, push_address, split_login,
 };
 pub use peer::{encode_append_with, encode_message};
 pub use publish::{Audience, Publish};

@@ -59,7 +59,6 @@ impl CommandRow {
 
 impl PlanError {
     /// Refuses a message from a client of the standalone listener on the channel of Sentinel.
-    #[doc(hidden)]
     pub fn check_standalone_channel(channel: &[u8]) -> Result<(), Self> {
         let fault = "+switch-master is reserved for Sentinel; publish on another channel";
         if channel == b"+switch-master" { Err(Self::Terms { fault }) } else { Ok(()) }

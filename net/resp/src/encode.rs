@@ -77,7 +77,6 @@ impl<'a, B: ReplyBuffer + ?Sized> Encoder<'a, B> {
     }
 
     /// Sets the codes under which a client gets errors, and has those counted.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_error_codes(self, error_codes: ErrorCodes) -> Self {
         Self { error_codes: Some(error_codes), ..self }

@@ -43,14 +43,12 @@ pub fn is_literal(pattern: &[u8]) -> bool {
 }
 
 /// Returns what all names that match `pattern` start with.
-#[doc(hidden)]
 #[must_use]
 pub fn literal_start(pattern: &[u8]) -> &[u8] {
     pattern.split(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\')).next().unwrap_or_default()
 }
 
 /// Translates `pattern` into a regular expression without anchors, for a text that has one character per byte.
-#[doc(hidden)]
 #[must_use]
 pub fn to_regex(pattern: &[u8]) -> String {
     let (mut regex, mut at) = (String::new(), 0);

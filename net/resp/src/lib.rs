@@ -1,4 +1,4 @@
-//! The Redis protocol (RESP2 and RESP3).
+//! The Redis protocol (RESP2 and RESP3). Only Quorate's own crates use this one, and it has no stable API.
 //!
 //! [`parse`] splits bytes into a request's arguments, and [`table`] finds the row of its command and checks its arity. A
 //! [`Session`] answers the commands that need no data. For the rest, [`plan`] builds engine commands and [`render`]
@@ -13,28 +13,24 @@
 //!               └─ ProtocolError ───────────────────────────────────────────────────┘
 //! ```
 
+#![doc(hidden)]
+
 mod atomic;
-#[doc(hidden)]
 pub mod catalog;
-#[doc(hidden)]
 pub mod database;
 pub mod docs;
 pub mod encode;
-#[doc(hidden)]
 pub mod error_codes;
-#[doc(hidden)]
 pub mod error_counts;
 pub mod glob;
 mod name_map;
 pub mod parse;
 pub mod plan;
 pub mod render;
-#[doc(hidden)]
 pub mod script_cache;
 pub mod session;
 pub mod table;
 
-// Hidden items are shared with `quorate-server` and `quorate`, and are not a stable API.
 pub use encode::{Encoder, Protocol, ReplyBuffer};
 pub use parse::{Args, Limits, Parsed, Parser, ProtocolError, Refusal, Trust};
 pub use session::{Outcome, ServerView, Session};

@@ -37,7 +37,6 @@ mod inline;
 
 pub use args::Args;
 pub use error::{ProtocolError, Refusal};
-#[doc(hidden)]
 pub use inline::split_quoted;
 
 /// Parses the requests of one connection, one after the other.
@@ -113,7 +112,6 @@ impl Parser {
 
     /// Parses a later request of an authenticated connection, if that is complete and short. Returns its length, and its
     /// arguments, which are not empty.
-    #[doc(hidden)]
     #[inline]
     pub fn peek<'a>(&self, bytes: &'a [u8], ranges: &'a mut Vec<(u32, u32)>) -> Option<(usize, Args<'a>)> {
         let len = read_short_request(&self.limits, bytes, ranges)?;
@@ -156,7 +154,6 @@ impl Parser {
     }
 
     /// Frees its buffers, unless a request is half read. The arguments of the last request are gone then.
-    #[doc(hidden)]
     pub fn release_buffers(&mut self) {
         if self.is_idle() {
             (self.ranges, self.unquoted) = (Vec::new(), Vec::new());

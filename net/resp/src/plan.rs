@@ -29,7 +29,6 @@ pub(super) mod machines;
 mod number;
 mod options;
 mod parts;
-#[doc(hidden)]
 pub mod quorums;
 pub(super) mod requests;
 pub(super) mod scan;
@@ -46,26 +45,16 @@ use quorate_engine::slots::{SlotMap, slot_of};
 pub use error::{PlanError, RejectedWord};
 pub use parts::{Part, Parts};
 
-#[doc(hidden)]
 pub use cursor::ScanCursor;
 pub(crate) use expiry::TimeForm;
-#[doc(hidden)]
 pub use expiry::deadline_ms;
-#[doc(hidden)]
 pub use keys::{delete_if, delete_if_equal};
-#[doc(hidden)]
 pub use machines::{definition_name, with_chart};
-#[doc(hidden)]
 pub use number::token;
-#[doc(hidden)]
 pub use options::{Options, unsigned};
-#[doc(hidden)]
 pub use requests::contents_of;
-#[doc(hidden)]
 pub use scan::{Scanned, Step as ScanStep};
-#[doc(hidden)]
 pub use strings::acknowledgement;
-#[doc(hidden)]
 pub use transaction::{Scope, watch};
 
 use super::Args;
@@ -111,7 +100,6 @@ pub struct Context {
 }
 
 /// Translates the requests of one command, whose number of arguments is legal.
-#[doc(hidden)]
 pub type Planner = fn(&Request<'_>, &mut Parts) -> Result<Plan, PlanError>;
 
 impl CommandRow {
@@ -158,7 +146,6 @@ impl CommandRow {
 
 /// A request being planned.
 #[expect(missing_debug_implementations, reason = "not a public API")]
-#[doc(hidden)]
 pub struct Request<'a> {
     pub row: &'static CommandRow,
     pub args: Args<'a>,

@@ -14,7 +14,6 @@
 //! # Bounds
 //! Nothing is allocated, unless a reply is rendered in slices. Nesting is limited to [`DEPTH_MAX`], except within a typed answer.
 
-#[doc(hidden)]
 pub mod large;
 mod transaction;
 mod typed;
@@ -27,9 +26,7 @@ use quorate_engine::machine::staged::QUEUED;
 
 use super::plan::{ScanCursor, deadline_ms};
 use super::{Encoder, ReplyBuffer, glob};
-#[doc(hidden)]
 pub use transaction::{QueuedReply, write_exec};
-#[doc(hidden)]
 pub use walk::bulks;
 use walk::{read_whole, write_answer, write_head, write_members};
 

@@ -33,9 +33,7 @@ mod view;
 
 use quorate_engine::machine::strings::parse_integer;
 
-#[doc(hidden)]
 pub use acl::{default_password, described, shown_rule, write_user};
-#[doc(hidden)]
 pub use hello::{DEFAULT_USER, REDIS_VERSION};
 pub use password::Password;
 pub use tracking::{Choice, Tracked, Tracking};
@@ -114,7 +112,6 @@ impl Session {
     }
 
     /// Starts a session for a new connection, which accepts the commands of `catalog`.
-    #[doc(hidden)]
     pub fn new(record: ClientRecord, view: &dyn ServerView, catalog: &'static Catalog) -> Self {
         Self {
             record,
@@ -129,13 +126,11 @@ impl Session {
     }
 
     /// Sets the codes under which the connection reports errors. `RESET` keeps them.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_error_codes(self, error_codes: ErrorCodes) -> Self {
         Self { error_codes, ..self }
     }
 
-    #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn error_codes(&self) -> ErrorCodes {
@@ -143,14 +138,12 @@ impl Session {
     }
 
     /// Makes it the session of a standalone connection, which has databases and Redis's error codes.
-    #[doc(hidden)]
     #[must_use]
     pub fn standalone(self) -> Self {
         Self { database: Some(Database::default()), error_codes: ErrorCodes::Redis, ..self }
     }
 
     /// Returns the selected database, if the connection is standalone.
-    #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn database(&self) -> Option<Database> {
@@ -158,7 +151,6 @@ impl Session {
     }
 
     /// Formats its line of `CLIENT INFO`, during `command`.
-    #[doc(hidden)]
     #[must_use]
     pub fn line(&self, command: &str, now_us: u64) -> String {
         let database = self.database.map_or(0, Database::number);
@@ -176,7 +168,6 @@ impl Session {
     }
 
     /// Like [`Session::dispatch`], for a request that has been looked up in its catalog.
-    #[doc(hidden)]
     pub fn dispatch_resolved(
         &mut self,
         resolved: Resolved,
@@ -224,7 +215,6 @@ impl Session {
 
     /// Whether a command that the session does not answer is forwarded as it is, untracked and with its reply wanted. Then it
     /// needs no dispatch.
-    #[doc(hidden)]
     #[inline]
     pub fn is_plain(&self) -> bool {
         self.is_authenticated
@@ -234,24 +224,20 @@ impl Session {
             && !self.is_confined_to_subscriptions()
     }
 
-    #[doc(hidden)]
     pub fn catalog(&self) -> &'static Catalog {
         self.catalog
     }
 
-    #[doc(hidden)]
     pub fn user(&self) -> Option<&str> {
         self.user.as_deref()
     }
 
     /// Consumes the one-request flags for a request that is refused without dispatch. Returns whether to reply.
-    #[doc(hidden)]
     pub fn skip_request(&mut self) -> bool {
         self.record.tracking.iter_mut().for_each(Tracking::forget_caching);
         self.take_reply_wanted()
     }
 
-    #[doc(hidden)]
     pub fn set_queueing(&mut self, is_queueing: bool) {
         self.is_queueing = is_queueing;
     }
@@ -332,12 +318,10 @@ fn is_allowed_while_subscribed(row: &CommandRow) -> bool {
 }
 
 /// Answers a command that needs no data.
-#[doc(hidden)]
 pub type Answer = fn(Call<'_, '_>);
 
 /// A request that the session answers.
 #[expect(missing_debug_implementations, reason = "not a public API")]
-#[doc(hidden)]
 pub struct Call<'a, 'b> {
     pub(crate) session: &'a mut Session,
     pub(crate) row: &'static CommandRow,

@@ -19,7 +19,6 @@ mod keys;
 mod leases;
 mod machines;
 mod misplaced;
-#[doc(hidden)]
 pub mod needs;
 mod ours;
 mod pubsub;
@@ -31,20 +30,16 @@ mod sink;
 mod spec;
 mod streams;
 mod strings;
-#[doc(hidden)]
 pub mod tips;
 mod waitlist;
 
 pub use argument::{Argument, ArgumentKind};
 pub use bits::{Categories, Flags, KeyFlags};
 pub(crate) use key_search::KeySearch;
-#[doc(hidden)]
 pub use misplaced::{Misplaced, WriteOption};
 pub(crate) use refused::explain;
-#[doc(hidden)]
 pub use refused::is_missing;
 pub use refused::{NOT_BUILT_FAMILIES, REFUSED, RefusedFamily};
-#[doc(hidden)]
 pub use row::{Barrier, CommandRow, Control, Property};
 pub use spec::{Deprecated, Group, KeySpec, split_trailing_ack};
 
@@ -90,7 +85,6 @@ pub(super) fn rows() -> impl Iterator<Item = &'static CommandRow> {
 ///
 /// # Panics
 /// If there is none. In a static, the build fails.
-#[doc(hidden)]
 pub const fn public(name: &str) -> CommandRow {
     const fn find(mut rows: &'static [CommandRow], name: &str) -> Option<&'static CommandRow> {
         while let [row, rest @ ..] = rows {

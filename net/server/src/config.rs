@@ -16,32 +16,31 @@
 //! - I2. Loading never panics, whatever the input. Problems are returned as errors.
 //!
 //! # Bounds
-//! The file has at most [`keys::FILE_BYTES_MAX`] bytes, the peers are at most [`keys::PEERS_MAX`], and every key has
-//! its range in [`keys::KEYS`].
-
-pub mod error;
-pub mod keys;
-#[cfg(not(quorate_no_postgres))]
-mod postgres_url;
-pub mod print;
-pub mod settings;
-pub mod source;
-pub mod table_map;
-pub mod types;
-pub mod units;
-pub mod value;
+//! The file has at most 1 MiB and 63 peers, and every key has a range.
 
 pub(crate) mod auto_cpus;
 mod check;
+pub(crate) mod error;
 mod eviction;
 mod file;
-#[doc(hidden)]
-pub mod http;
+pub(crate) mod http;
 pub(crate) mod inherit;
+pub(crate) mod keys;
 mod nearest;
 mod note;
+#[cfg(not(quorate_no_postgres))]
+mod postgres_url;
+#[doc(hidden)]
+pub mod print;
 pub(crate) mod security;
+pub(crate) mod settings;
+mod source;
 mod standalone;
+pub(crate) mod table_map;
+pub(crate) mod types;
+#[doc(hidden)]
+pub mod units;
+pub(crate) mod value;
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -49,9 +48,16 @@ use std::sync::Arc;
 
 pub use error::{ConfigError, ConfigErrors, Conflict, Origin, Problem};
 pub use keys::{Key, KeyId};
-pub use nearest::nearest;
-pub use settings::{Note, PeerSettings, Settings, SinkSettings};
-pub use types::{CpuPlan, DatabaseAddress, Door, Durability, Endpoint, Io, Poll, Secret, SinkMode};
+pub use settings::Settings;
+// For the command line.
+#[doc(hidden)]
+pub use {
+    http::is_origin,
+    keys::{CPUS_MAX, Kind, PORT_DISTANCE},
+    nearest::nearest,
+    settings::{Note, PeerSettings, SinkSettings},
+    types::{CpuPlan, DatabaseAddress, Door, Durability, Endpoint, Io, Poll, Secret, SinkMode},
+};
 
 use file::FileLayer;
 use keys::{KEYS, PEERS_MAX};
@@ -174,7 +180,11 @@ impl Config {
         }
         Err(ConfigErrors::new(errors, self.omitted, self.source.clone()))
     }
+}
 
+// For the node and the command line.
+#[doc(hidden)]
+impl Config {
     /// Returns the value of `id` and where it came from. `None` if it was wrong, or has no default and was not given.
     #[must_use]
     pub fn value(&self, id: KeyId) -> Option<(Value, Origin)> {
@@ -188,7 +198,6 @@ impl Config {
     }
 
     /// Makes this the configuration of a single node, if it says nothing of a cluster.
-    #[doc(hidden)]
     pub fn default_to_single_node(&mut self) {
         let keys = [KeyId::NodeId, KeyId::Replicas];
         let is_single =
@@ -200,7 +209,6 @@ impl Config {
 
     /// Makes `limit_bytes` the default of `node.resident_max`, and lowers that of `node.memory_max`, so that the process fits into
     /// both with room for buffers and copies. `u64::MAX` stands for no limit.
-    #[doc(hidden)]
     pub fn default_to_memory_limit(&mut self, limit_bytes: u64) {
         const PROCESS_BYTES: u64 = 64 << 20;
         const MIB: u64 = 1 << 20;

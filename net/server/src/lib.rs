@@ -107,6 +107,7 @@ pub mod archive;
 pub mod config;
 #[doc(hidden)]
 pub mod context;
+#[doc(hidden)]
 pub mod control;
 #[doc(hidden)]
 pub mod cpu;
@@ -119,6 +120,7 @@ mod json;
 mod manual;
 mod metrics;
 pub mod node;
+#[doc(hidden)]
 pub mod report;
 mod scheduler;
 mod script;
@@ -131,8 +133,6 @@ pub mod wal;
 #[doc(hidden)]
 pub mod web;
 
-#[doc(inline)]
-pub use io::transport;
 #[doc(inline)]
 pub use quorate_client as client;
 #[doc(inline)]

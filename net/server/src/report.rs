@@ -3,11 +3,8 @@
 //! A node knows only its own replicas, and a follower's view may be stale. So every node is queried, and each group is
 //! shown as its leader reports it.
 
-#[doc(hidden)]
 pub mod happenings;
-#[doc(hidden)]
 pub mod links;
-#[doc(hidden)]
 pub mod stats;
 
 use std::cmp::Reverse;
@@ -131,10 +128,8 @@ pub const LEARNER: &str = "learner";
 /// The node responds, but is partitioned from the leaders of all its groups.
 pub const CUT_OFF: &str = "cut off";
 /// It is moving its groups to other nodes.
-#[doc(hidden)]
 pub const DRAINING: &str = "draining";
 /// It has moved all its groups to other nodes.
-#[doc(hidden)]
 pub const DRAINED: &str = "drained";
 /// How a node's note begins from the start of a drain. Its own `state` stays `up`, which older clients rely on.
 pub(crate) const DRAIN_NOTE: &str = "taken out of service by `quorate drain`";

@@ -1,8 +1,8 @@
 //! Subcommands that inspect or change a running cluster.
 
-pub mod core;
-pub mod drain;
-pub mod event_summary;
+pub(crate) mod core;
+pub(crate) mod drain;
+pub(crate) mod event_summary;
 pub mod events;
 pub(super) mod partition;
 pub(super) mod safe_to_stop;

@@ -18,7 +18,7 @@ use super::{Exit, Failure};
 
 /// Arguments of `quorate config`.
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub(super) struct Arguments {
     #[command(subcommand)]
     command: Command,
 }
@@ -56,7 +56,7 @@ enum Command {
 ///
 /// # Errors
 /// [`Failure::Config`] if the configuration is wrong, [`Failure::Output`] if standard output is closed.
-pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     match &arguments.command {
         Command::Check { file, json: false } => check(file.clone()),
         Command::Check { file, json: true } => check_json(file.clone()),
@@ -77,7 +77,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
 
 /// Writes all errors as `config check` shows them: message, line of the file with a mark, and the number of errors.
 #[must_use]
-pub fn render_errors(errors: &ConfigErrors, paint: Paint) -> String {
+pub(super) fn render_errors(errors: &ConfigErrors, paint: Paint) -> String {
     let mut out = String::new();
     for error in errors.errors() {
         writeln!(out, "{} {error}", paint.text(Tone::Bad, "error:")).expect("writing to a string does not fail");
@@ -94,7 +94,7 @@ pub fn render_errors(errors: &ConfigErrors, paint: Paint) -> String {
 
 /// Writes what is allowed and should be known, one line each.
 #[must_use]
-pub fn render_notes(notes: &[Note], paint: Paint) -> String {
+pub(super) fn render_notes(notes: &[Note], paint: Paint) -> String {
     note_lines(notes, paint)
 }
 

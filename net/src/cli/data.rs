@@ -3,9 +3,9 @@
 pub(super) mod backup;
 pub(super) mod copy;
 pub(super) mod export;
-pub mod ingest;
+pub(crate) mod ingest;
 pub(super) mod machine;
-pub mod replay;
-pub mod replay_options;
+pub(crate) mod replay;
+pub(crate) mod replay_options;
 pub(super) mod restore;
 pub(super) mod sink;

@@ -4,14 +4,14 @@ mod bank;
 mod clinic;
 mod desk;
 mod exchange;
-pub mod factory;
-pub mod failover;
-pub mod insurer;
-pub mod scores;
-pub mod settlement;
+pub(super) mod factory;
+pub(super) mod failover;
+pub(super) mod insurer;
+pub(super) mod scores;
+pub(super) mod settlement;
 mod shop;
 mod telecom;
-pub mod trading;
+pub(super) mod trading;
 mod warehouse;
 
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -33,7 +33,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(20);
 
 /// Arguments of `quorate demo`.
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub(super) struct Arguments {
     #[command(subcommand)]
     demo: Demo,
 }
@@ -161,7 +161,7 @@ fn write_verdict(summary: &str, checked: Result<(), String>, passed: &str) -> Re
 ///
 /// # Errors
 /// As the demo.
-pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     match &arguments.demo {
         Demo::Bank(arguments) => bank::run(arguments),
         Demo::Book(command) => exchange::run_node(command),

@@ -12,7 +12,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, Args, Command, ValueEnum};
 use quorate_client::clock;
 use quorate_server::config::DatabaseAddress;
-use quorate_server::config::http::is_origin;
+use quorate_server::config::is_origin;
 use quorate_server::sink;
 use serde_json::Value;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -38,7 +38,7 @@ pub(super) const BUILD: &str = if cfg!(debug_assertions) {
 
 /// Arguments of `quorate dev`.
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub(super) struct Arguments {
     /// Add a cache node for keys that match a pattern such as 'match:*'; repeatable
     #[arg(long, value_name = "PATTERN")]
     cache: Vec<String>,
@@ -57,7 +57,7 @@ pub struct Arguments {
 
 /// What every subcommand that starts nodes on this machine takes.
 #[derive(Debug, Args)]
-pub struct LocalArguments {
+pub(super) struct LocalArguments {
     /// Number of nodes
     #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: u16,
@@ -111,13 +111,13 @@ enum IoName {
 impl LocalArguments {
     /// Returns how many nodes were asked for.
     #[must_use]
-    pub fn node_count(&self) -> u16 {
+    pub(super) fn node_count(&self) -> u16 {
         self.nodes
     }
 
     /// Returns the cluster to be started.
     #[must_use]
-    pub fn options(&self) -> LocalOptions {
+    pub(super) fn options(&self) -> LocalOptions {
         let io = match self.io {
             IoName::Auto => "auto",
             IoName::Uring => "uring",
@@ -138,7 +138,7 @@ impl LocalArguments {
 ///
 /// # Errors
 /// See [`LocalError`].
-pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let is_interrupted = stop_flag()?;
     let (is_interrupted_too, cache) = (Arc::clone(&is_interrupted), arguments.cache.clone());
     let reads_any = arguments.reads_any.clone();
@@ -195,7 +195,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
 ///
 /// # Errors
 /// It cannot be reached.
-pub fn has_rows(options: &LocalOptions) -> Result<bool, Failure> {
+pub(super) fn has_rows(options: &LocalOptions) -> Result<bool, Failure> {
     let Some(address) = &options.database else { return Ok(false) };
     let failed =
         |why| Failure::new(Exit::Unreachable, anyhow::anyhow!("cannot use the database: {why}; see --database"));
@@ -206,7 +206,7 @@ pub fn has_rows(options: &LocalOptions) -> Result<bool, Failure> {
 ///
 /// # Errors
 /// The system does not let us.
-pub fn stop_flag() -> Result<Arc<AtomicBool>, Failure> {
+pub(super) fn stop_flag() -> Result<Arc<AtomicBool>, Failure> {
     let flag = Arc::new(AtomicBool::new(false));
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP]).map_err(|error| Failure::new(Exit::Failed, error))?;
     super::signals::record_handled();
@@ -226,20 +226,20 @@ pub fn stop_flag() -> Result<Arc<AtomicBool>, Failure> {
 
 /// Gives an error of a local cluster the exit code it means.
 #[must_use]
-pub fn failure(error: LocalError) -> Failure {
+pub(super) fn failure(error: LocalError) -> Failure {
     let exit = if matches!(error, LocalError::PortRange { .. }) { Exit::Usage } else { Exit::Failed };
     Failure::new(exit, error)
 }
 
 /// Returns how this binary was called, to show commands that can be copied.
 #[must_use]
-pub fn own_name() -> String {
+pub(super) fn own_name() -> String {
     std::env::args().next().unwrap_or_else(|| "quorate".to_owned())
 }
 
 /// Returns one line for each node, and one that names the build.
 #[must_use]
-pub fn node_lines(cluster: &LocalCluster) -> String {
+pub(super) fn node_lines(cluster: &LocalCluster) -> String {
     let line = |node: &LocalNode| {
         format!(
             "  {:<5} {}  pid {:<7}  resp {}  native {}  peer {}  admin {}\n",

@@ -13,7 +13,7 @@ use crate::client::Security;
 
 /// Which node to ask.
 #[derive(Debug, Args)]
-pub struct Door {
+pub(crate) struct Door {
     /// RESP addresses of nodes in the cluster, tried in turn
     #[arg(long, value_name = "HOST:PORT[,..]", value_delimiter = ',', default_value = "127.0.0.1:7400")]
     connect: Vec<String>,
@@ -30,7 +30,7 @@ pub struct Door {
 impl Door {
     /// Returns the address that has answered last, or else the first.
     #[must_use]
-    pub fn address(&self) -> &str {
+    pub(crate) fn address(&self) -> &str {
         &self.connect[self.answered.load(Ordering::Relaxed)]
     }
 
@@ -41,7 +41,7 @@ impl Door {
 
     /// Returns the password, if one was given.
     #[must_use]
-    pub fn password(&self) -> Option<&str> {
+    pub(crate) fn password(&self) -> Option<&str> {
         self.login.password()
     }
 
@@ -49,7 +49,7 @@ impl Door {
     ///
     /// # Errors
     /// See [`AskError`].
-    pub fn open(&self) -> Result<Asker, AskError> {
+    pub(crate) fn open(&self) -> Result<Asker, AskError> {
         self.open_for(TIMEOUT)
     }
 
@@ -57,7 +57,7 @@ impl Door {
     ///
     /// # Errors
     /// See [`AskError`].
-    pub fn open_for(&self, timeout: Duration) -> Result<Asker, AskError> {
+    pub(crate) fn open_for(&self, timeout: Duration) -> Result<Asker, AskError> {
         // A comma in a password splits it, and an error would quote the first part.
         if self.connect.iter().any(|address| may_hold_password(address)) {
             return Err(AskError::Url);

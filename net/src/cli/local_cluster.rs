@@ -37,21 +37,12 @@ use crate::cli::cluster::status::ask_node;
 use crate::cli::resp_client::{AskError, Asker};
 use ports::PortPlan;
 
-pub use child::{Ended, follow_parent};
-pub use ports::{BASE_DEFAULT, CPUS_MAX, NODES_MAX, PortBase};
-#[doc(inline)]
-pub use reservation::random_number;
-
-// For the tests and the harness, which start clusters of other shapes. Not a stable API.
-#[doc(hidden)]
-pub use {
-    child::{Child, spawn_node},
-    links::Links,
-    node_file::{Member, NodeFile},
-    ports::CLUSTER_PORTS,
-    reservation::{Ports, is_free},
-    wait::Wait,
-};
+pub use child::{Child, Ended, follow_parent, spawn_node};
+pub use links::Links;
+pub use node_file::{Member, NodeFile};
+pub use ports::{BASE_DEFAULT, CLUSTER_PORTS, CPUS_MAX, NODES_MAX, PortBase};
+pub use reservation::{Ports, is_free, random_number};
+pub use wait::Wait;
 
 /// Options of a local cluster.
 #[derive(Clone, Debug)]
@@ -599,7 +590,6 @@ impl LocalNode {
     }
 
     /// Returns the address of its standalone listener, if it has one.
-    #[doc(hidden)]
     #[must_use]
     pub fn standalone_address(&self) -> Option<String> {
         self.standalone_port.map(|port| address(port).to_string())

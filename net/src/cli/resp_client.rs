@@ -22,8 +22,6 @@ use crate::cli::terminal::escaped;
 use crate::client::Security;
 use stream::Stream;
 
-// For the harness and the tests, which have their own connections. Not a stable API.
-#[doc(hidden)]
 pub use head::Head;
 
 /// A connection to the RESP listener of one node.

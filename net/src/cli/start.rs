@@ -23,7 +23,7 @@ use super::{Exit, Failure};
 
 /// What `start` takes.
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub(super) struct Arguments {
     /// Create the cluster. Pass it to every core node on its first start only. A node without node.id and peers needs none
     #[arg(long, conflicts_with = "join")]
     create: bool,
@@ -40,11 +40,7 @@ pub struct Arguments {
 ///
 /// # Errors
 /// What is wrong with the configuration, or what is in the way of the node.
-pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    run_with(Machines::default(), arguments)
-}
-
-pub(super) fn run_with(machines: Machines, arguments: &Arguments) -> Result<Exit, Failure> {
+pub(super) fn run(machines: Machines, arguments: &Arguments) -> Result<Exit, Failure> {
     let settings = arguments.flags.load().build()?;
     start_logging();
     // Before any thread is started, so that all of them inherit it: the signals come to `wait` alone.

@@ -9,12 +9,12 @@ use std::env;
 use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
-use quorate_server::config::keys::Kind;
+use quorate_server::config::Kind;
 use quorate_server::config::{Config, Flag, FlagTarget, Key, KeyId, Sources};
 
 /// What was said on the command line about a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StartFlags {
+pub(super) struct StartFlags {
     /// The file, from `--config` or `QUORATE_CONFIG`.
     pub file: Option<PathBuf>,
     /// Everything else.
@@ -24,7 +24,7 @@ pub struct StartFlags {
 impl StartFlags {
     /// Reads the file and the environment of this process and lays the flags over them.
     #[must_use]
-    pub fn load(&self) -> Config {
+    pub(super) fn load(&self) -> Config {
         let mut config = Config::load(&Sources {
             file: self.file.as_deref(),
             environment: env::vars_os().collect(),

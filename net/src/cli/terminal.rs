@@ -14,7 +14,7 @@ static OUTPUT_COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// Where text goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stream {
+pub(crate) enum Stream {
     /// Standard output.
     Output,
     /// Standard error.
@@ -23,7 +23,7 @@ pub enum Stream {
 
 /// What a piece of text says about the state of things.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tone {
+pub(crate) enum Tone {
     /// An error.
     Bad,
     /// Something to know.
@@ -36,13 +36,13 @@ pub enum Tone {
 
 /// Decides once whether text for a stream is coloured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Paint {
+pub(crate) struct Paint {
     is_coloured: bool,
 }
 
 /// A text with its colour; made by [`Paint::text`].
 #[derive(Clone, Copy, Debug)]
-pub struct Painted<'a> {
+pub(crate) struct Painted<'a> {
     text: &'a str,
     /// The number of the terminal's attribute, if the text is coloured.
     attribute: Option<u8>,
@@ -50,11 +50,12 @@ pub struct Painted<'a> {
 
 impl Paint {
     /// Text without colour.
-    pub const PLAIN: Self = Self { is_coloured: false };
+    #[cfg(test)]
+    pub(crate) const PLAIN: Self = Self { is_coloured: false };
 
     /// Looks at the environment and at what `stream` is.
     #[must_use]
-    pub fn of(stream: Stream) -> Self {
+    pub(crate) fn of(stream: Stream) -> Self {
         let is_terminal = match stream {
             Stream::Output => io::stdout().is_terminal(),
             Stream::Error => io::stderr().is_terminal(),
@@ -64,13 +65,13 @@ impl Paint {
 
     /// Whether texts are coloured.
     #[must_use]
-    pub fn is_coloured(self) -> bool {
+    pub(crate) fn is_coloured(self) -> bool {
         self.is_coloured
     }
 
     /// Returns `text` in the colour of its tone.
     #[must_use]
-    pub fn text(self, tone: Tone, text: &str) -> Painted<'_> {
+    pub(crate) fn text(self, tone: Tone, text: &str) -> Painted<'_> {
         let attribute = match tone {
             Tone::Bad => 31,
             Tone::Note => 33,
@@ -115,7 +116,7 @@ pub(crate) fn escaped(text: &str) -> String {
 ///
 /// # Errors
 /// What the operating system says, a closed pipe included; unlike `println!` it does not panic.
-pub fn write_output(text: &str) -> io::Result<()> {
+pub(crate) fn write_output(text: &str) -> io::Result<()> {
     OUTPUT_COUNT.fetch_add(1, Ordering::Relaxed);
     let mut output = io::stdout().lock();
     output.write_all(text.as_bytes())?;

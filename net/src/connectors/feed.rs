@@ -343,9 +343,7 @@ impl Row {
     }
 }
 
-/// Returns the encoded commands for a broker's message, or `None` if it or a template is refused. For the fuzz targets;
-/// not a stable API.
-#[doc(hidden)]
+/// Returns the encoded commands for a broker's message, or `None` if it or a template is refused. For the fuzz targets.
 #[must_use]
 pub fn plan_message(options: &Options, command: Option<&str>, key: &[u8], body: &[u8]) -> Option<Vec<Vec<u8>>> {
     let command = command.map(CommandTemplate::parse).transpose().ok()?;

@@ -48,7 +48,7 @@ pub(crate) use settings::{FeedKind, Settings};
 use writer::Writer;
 
 /// The maximum number of messages being written at once.
-pub const AHEAD_MAX: u16 = 1024;
+pub(crate) const AHEAD_MAX: u16 = 1024;
 
 /// Where messages come from. It has no `Debug`, because addresses may hold credentials.
 pub(crate) enum Origin {
@@ -63,7 +63,7 @@ pub(crate) enum Origin {
 
 /// Ingest counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub(crate) struct Tally {
     /// Messages that were written.
     pub messages: u64,
     /// Writes that the cluster had already applied.

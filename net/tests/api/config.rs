@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use quorate::config::keys::KeyId;
+use quorate::config::KeyId;
 use quorate::config::print::{Origins, to_json, to_toml};
 use quorate::config::{Config, CpuPlan, Door, Flag, FlagTarget, Io, Poll, Settings, Sources};
 use quorate_engine::ids::{CpuId, NodeId};

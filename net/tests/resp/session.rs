@@ -499,7 +499,7 @@ fn every_container_command_has_help() {
 fn a_forwarded_request_allocates_nothing() {
     let mut server = FakeServer::new();
     let record = ClientRecord::new(9, "127.0.0.1:40009".to_owned(), "127.0.0.1:7400".to_owned(), server.now_us);
-    let mut session = Session::new(record, &server);
+    let mut session = Session::new(record, &server, &BASE);
     let mut parser = Parser::new(Limits::default());
     let mut out = Vec::with_capacity(4096);
     let requests = b"*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$5\r\nvalue\r\n*2\r\n$3\r\nGET\r\n$3\r\nkey\r\nINCR n\r\n*1\r\n$4\r\nPING\r\n";

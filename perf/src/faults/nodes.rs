@@ -65,7 +65,6 @@ impl Nodes {
     }
 
     /// As [`Nodes::start`], with TLS on all ports. Also returns the file of the certificate authority.
-    #[doc(hidden)]
     pub fn start_with_tls(shape: Shape) -> Result<(Self, PathBuf)> {
         let nodes = Self::start_with(shape, true, &Layout::default())?;
         let ca = nodes.certificates.as_ref().expect("started with TLS").ca();

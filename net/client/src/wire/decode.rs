@@ -51,7 +51,6 @@ use super::{About, Body, BodyLimits, Frame, Kind, Stage};
 
 /// The largest index, epoch or log time accepted as input. It is unreachable in practice, and low enough that later
 /// arithmetic cannot overflow.
-#[doc(hidden)]
 pub const NUMBER_MAX: u64 = 1 << 62;
 
 /// Decodes the first frame in `bytes` and returns it with its length, ignoring the rest. Connections use a

@@ -1,4 +1,4 @@
-//! Carries frames between nodes in fragments, so that others can pass them. It is not a stable API.
+//! Carries frames between nodes in fragments, so that others can pass them.
 //!
 //! A *run* is one or more whole frames of one partition. Its fragments travel as chunks of a stream that no snapshot has, with the
 //! partition as their group and the length of the run as their time. Their sequence number is a *mark*, which the receiver echoes.

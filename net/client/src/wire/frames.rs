@@ -88,7 +88,6 @@ impl FrameReader {
     }
 
     /// Frees its buffer if that is empty, and nothing has arrived since the last call.
-    #[doc(hidden)]
     pub fn release_if_unused(&mut self) {
         if !core::mem::take(&mut self.is_used) && self.remainder.is_empty() {
             self.remainder = Vec::new();
@@ -150,7 +149,6 @@ impl Frames<'_> {
 
     /// Fills `upcoming` with what the next frames are likely to touch; returns how many frames it has looked at, and how many
     /// of them concern a group. Nothing is checked: this is a hint for prefetching.
-    #[doc(hidden)]
     pub fn peek(&self, upcoming: &mut [Upcoming]) -> (usize, usize) {
         let mut rest = if self.taken < self.reader.remainder.len() { &[] } else { self.received };
         let (mut frames, mut len) = (0, 0);

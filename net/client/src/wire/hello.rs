@@ -161,7 +161,6 @@ pub(crate) fn join_login(user: &str, password: &str) -> String {
 }
 
 /// Returns the user and the password, if a [`Hello::password`] names a user.
-#[doc(hidden)]
 pub fn split_login(login: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut parts = login.strip_prefix(b"\0")?.splitn(2, |byte| *byte == 0);
     parts.next().zip(parts.next())

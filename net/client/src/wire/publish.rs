@@ -50,7 +50,6 @@ pub(super) struct PublishHead {
 
 impl Frame<'_> {
     /// Returns the node to which the receiver of a [`Publish`] frame passes it.
-    #[doc(hidden)]
     #[must_use]
     pub fn relay_to(&self) -> Option<NodeId> {
         u16::try_from(self.about.group.0).ok().map(NodeId).filter(|node| *node != DIRECT)
@@ -67,7 +66,6 @@ impl Publish<'_> {
     }
 
     /// As [`Publish::encode`], for a relay that passes the message to `node`.
-    #[doc(hidden)]
     pub fn encode_for(&self, out: &mut Vec<u8>, node: NodeId) {
         let head = PublishHead {
             channel_len: u32::try_from(self.channel.len()).expect("limits keep channels below 4 GiB"),

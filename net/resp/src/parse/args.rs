@@ -9,7 +9,6 @@ pub struct Args<'a> {
 
 impl<'a> Args<'a> {
     /// `ranges`: one for each argument, half open, inside `bytes`, ascending.
-    #[doc(hidden)]
     pub fn new(bytes: &'a [u8], ranges: &'a [(u32, u32)]) -> Self {
         Self { bytes, ranges }
     }
@@ -18,7 +17,6 @@ impl<'a> Args<'a> {
     ///
     /// # Panics
     /// If `bytes` reaches 4 GiB.
-    #[doc(hidden)]
     pub fn copy_into(self, bytes: &mut Vec<u8>, ranges: &mut Vec<(u32, u32)>) {
         for arg in self.iter() {
             let start = bytes.len();

@@ -22,7 +22,6 @@ pub(super) fn split_plain(line: &[u8], ranges: &mut Vec<(u32, u32)>) {
 ///
 /// # Errors
 /// [`ProtocolError::UnbalancedQuotes`] if a quote is not closed, or is closed in the middle of a word.
-#[doc(hidden)]
 pub fn split_quoted(line: &[u8], out: &mut Vec<u8>, ranges: &mut Vec<(u32, u32)>) -> Result<(), ProtocolError> {
     let mut at = 0;
     while let Some(start) = next_word(line, at) {

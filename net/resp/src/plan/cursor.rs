@@ -10,7 +10,6 @@ use quorate_engine::slots::SLOT_COUNT;
 /// Clients see `position << 14 | slot`, and 0 starts and ends a scan. The value stays below 2^53, so JavaScript can
 /// represent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct ScanCursor {
     pub slot: Slot,
     pub position: i64,

@@ -80,7 +80,6 @@ impl TimeForm {
 }
 
 /// Returns a stored deadline in milliseconds since the Unix epoch.
-#[doc(hidden)]
 pub fn deadline_ms(stored: i64) -> i64 {
     match stored.saturating_sub(FAR_START_MS * MILLISECOND_NS) {
         beyond_ms @ 0..FAR_LEN => FAR_START_MS + beyond_ms,

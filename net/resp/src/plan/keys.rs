@@ -27,14 +27,12 @@ pub(crate) fn unlink(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, P
 }
 
 /// `DELIFEQ key value`.
-#[doc(hidden)]
 pub fn delete_if_equal(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     parts.push_extension(&Condition::Equal(request.arg(2)).delete(request.key()))?;
     Ok(commit(Shape::Reply))
 }
 
 /// `DELEX key [IFEQ value | IFNE value]`.
-#[doc(hidden)]
 pub fn delete_if(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let condition = match request.args.len() {
         2 => return unlink(request, parts),

@@ -40,7 +40,6 @@ pub(crate) fn define(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, P
 }
 
 /// Parses and checks a definition in TOML, and passes it to `then`.
-#[doc(hidden)]
 pub fn with_chart<T>(text: &[u8], then: impl FnOnce(&Chart<'_>) -> T) -> Result<T, PlanError> {
     let text =
         std::str::from_utf8(text).map_err(|_| PlanError::Table { fault: "the definition is not UTF-8".to_owned() })?;
@@ -59,7 +58,6 @@ pub fn with_chart<T>(text: &[u8], then: impl FnOnce(&Chart<'_>) -> T) -> Result<
 }
 
 /// Checks the name of a shared definition.
-#[doc(hidden)]
 pub fn definition_name(name: &[u8]) -> Result<&[u8], PlanError> {
     let fault = "the name of a shared definition has 1 to 256 bytes";
     if (1..=TEXT_BYTES_MAX).contains(&name.len()) { Ok(name) } else { Err(PlanError::Terms { fault }) }

@@ -7,7 +7,6 @@ use quorate_engine::machine::strings::parse_integer;
 use super::PlanError;
 
 /// Reads the token of a lease: `EPOCH-INDEX`.
-#[doc(hidden)]
 pub fn token(text: &[u8]) -> Result<EntryId, PlanError> {
     let number = |text: &str| if text.starts_with('+') { None } else { text.parse::<u64>().ok() };
     let parts = std::str::from_utf8(text).ok().and_then(|text| text.split_once('-'));

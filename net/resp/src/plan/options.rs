@@ -10,7 +10,6 @@ use super::{Args, PlanError};
 
 /// A cursor over `NAME value` arguments.
 #[expect(missing_debug_implementations, reason = "not a public API")]
-#[doc(hidden)]
 pub struct Options<'a> {
     rest: Args<'a>,
     name: &'a [u8],
@@ -71,7 +70,6 @@ impl<'a> Options<'a> {
 }
 
 /// Reads a number that is not negative.
-#[doc(hidden)]
 pub fn unsigned(text: &[u8]) -> Result<u64, PlanError> {
     u64::try_from(integer(text)?).map_err(|_| PlanError::NotInteger)
 }

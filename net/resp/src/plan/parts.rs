@@ -41,9 +41,7 @@ pub struct Parts {
     /// How long application ids are remembered, if not for the default time.
     id_retention: Option<Duration>,
     /// That of a standalone connection, whose keys have their prefix already.
-    #[doc(hidden)]
     pub database: Option<Database>,
-    #[doc(hidden)]
     pub scripting: Scripting,
 }
 
@@ -63,12 +61,10 @@ impl Parts {
         Self { version, ..Self::default() }
     }
 
-    #[doc(hidden)]
     pub fn set_version(&mut self, version: FeatureVersion, is_starting: bool) {
         (self.version, self.is_starting) = (version, is_starting);
     }
 
-    #[doc(hidden)]
     pub fn set_id_retention(&mut self, retention: Duration) {
         self.id_retention = Some(retention);
     }
@@ -98,7 +94,6 @@ impl Parts {
     }
 
     /// Copies its commands and their fencing token, for a request that is submitted over several turns.
-    #[doc(hidden)]
     #[must_use]
     pub fn copy_commands(&self) -> Self {
         let Self { has_writes, fence, .. } = *self;
@@ -106,7 +101,6 @@ impl Parts {
     }
 
     /// Whether it holds nothing but commands.
-    #[doc(hidden)]
     #[inline]
     pub fn is_plain(&self) -> bool {
         self.pattern.is_empty() && self.fence.is_none() && self.request.is_empty() && self.queued.is_none()
@@ -166,18 +160,15 @@ impl Parts {
     }
 
     /// Returns the length of all commands.
-    #[doc(hidden)]
     pub fn len_bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    #[doc(hidden)]
     pub fn set_request(&mut self, id: &[u8]) {
         self.request = id.to_vec();
     }
 
     /// Attaches an id of the application's own to a write to `key`.
-    #[doc(hidden)]
     pub fn set_application_id(&mut self, key: &[u8], id: &[u8], contents: Contents) -> Result<(), PlanError> {
         let encoded = ApplicationId::encode(key, id, contents, self.id_retention.unwrap_or(ID_RETENTION_DEFAULT));
         self.request =
@@ -190,7 +181,6 @@ impl Parts {
     }
 
     /// Puts the name of the client's user into the planned command, if that takes one.
-    #[doc(hidden)]
     pub fn attribute_to_user(&mut self) {
         if let Some(bytes) =
             self.user().and_then(|user| caller::attribute(&self.only_command()?, Some(user), self.version))
@@ -201,7 +191,6 @@ impl Parts {
     }
 
     /// Returns a request id as it is logged for the client's user.
-    #[doc(hidden)]
     #[must_use]
     pub fn scope_id(&self, id: Vec<u8>) -> Vec<u8> {
         Scope::encode(&id, self.user(), self.version).unwrap_or(id)
@@ -216,13 +205,11 @@ impl Parts {
     }
 
     /// Returns the subscribers at the planning node, or `None` outside a node.
-    #[doc(hidden)]
     pub fn subscribers(&self) -> Option<&dyn Subscribers> {
         self.scripting.subscribers.as_deref()
     }
 
     /// Reserves the reply to a request with scripts for its user. `contents` name each script by its digest.
-    #[doc(hidden)]
     pub fn bind_id_to_user(&mut self, contents: Contents) {
         let name = self.user().unwrap_or_default();
         if let Some(id) = ApplicationId::decode(&self.request).filter(|_| self.subscribers().is_some()) {
@@ -230,7 +217,6 @@ impl Parts {
         }
     }
 
-    #[doc(hidden)]
     pub fn queued(&self) -> Option<&Arc<[QueuedReply]>> {
         self.queued.as_ref()
     }
@@ -240,7 +226,6 @@ impl Parts {
     }
 
     /// Appends an extension command. Planners add them only this way, so that the feature version is checked.
-    #[doc(hidden)]
     pub fn push_extension(&mut self, extension: &Encoded) -> Result<(), PlanError> {
         let command = extension.command();
         self.check_extension(&command)?;
@@ -285,7 +270,6 @@ impl Parts {
         self.push(slot_of(increment.key), &decimal::exact(increment).command());
     }
 
-    #[doc(hidden)]
     pub fn set_fence(&mut self, token: EntryId) {
         self.fence = Some(token);
     }

@@ -16,7 +16,6 @@ pub(crate) fn about(op: Op, request: &Request<'_>, parts: &mut Parts) -> Result<
 }
 
 /// Returns what a retry of the command `name` must repeat exactly, apart from the case of the name.
-#[doc(hidden)]
 pub fn contents_of(name: &str, args: Args<'_>) -> Contents {
     args.skip(1).iter().fold(Contents::default().with(name.as_bytes()), Contents::with)
 }

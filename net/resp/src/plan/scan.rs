@@ -43,7 +43,6 @@ pub(crate) fn hash_scan(request: &Request<'_>, parts: &mut Parts) -> Result<Plan
 
 /// One step of a scan over the value of a key.
 #[expect(missing_debug_implementations, reason = "not a public API")]
-#[doc(hidden)]
 pub struct Step {
     pub cursor: i64,
     pub count: i64,
@@ -66,7 +65,6 @@ impl Step {
 /// What a scan walks over.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[expect(missing_debug_implementations, reason = "not a public API")]
-#[doc(hidden)]
 pub enum Scanned {
     Keys,
     Fields,

@@ -125,7 +125,6 @@ pub(super) fn condition<'a>(word: &[u8], value: Option<&'a [u8]>) -> Result<Cond
 }
 
 /// Parses the argument of `ACK`.
-#[doc(hidden)]
 pub fn acknowledgement(level: &[u8]) -> Result<Level, PlanError> {
     match Word::new(level).as_bytes() {
         b"ACCEPTED" => Ok(Level::Accepted),

@@ -15,7 +15,6 @@ use crate::render::{QueuedReply, Shape};
 
 /// What all commands of a transaction must agree on.
 #[derive(Clone, Copy, Debug, Default)]
-#[doc(hidden)]
 pub struct Scope {
     slot: Option<Slot>,
     fence: Option<EntryId>,
@@ -90,7 +89,6 @@ fn agree<T: Copy + Eq>(known: &mut Option<T>, new: Option<T>, error: PlanError) 
 }
 
 /// Plans `WATCH` as a read that only the leader answers. Its reply gives the log position that `EXEC` refers to.
-#[doc(hidden)]
 pub fn watch(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let (keys, mut scope) = (request.args.skip(1), Scope::default());
     keys.iter().try_for_each(|key| scope.add_key(key))?;

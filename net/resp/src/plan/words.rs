@@ -2,7 +2,6 @@
 
 /// An upper-cased keyword to match on. Input longer than any keyword becomes empty, which matches none.
 #[expect(missing_debug_implementations, reason = "not a public API")]
-#[doc(hidden)]
 pub struct Word {
     bytes: [u8; WORD_BYTES_MAX],
     len: usize,

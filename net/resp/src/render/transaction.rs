@@ -12,7 +12,6 @@ use crate::plan::Parts;
 
 /// How one element of the reply is made.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub enum QueuedReply {
     /// From the next answer, with the pattern of the request.
     Answer(Shape, Box<[u8]>),
@@ -33,7 +32,6 @@ impl QueuedReply {
 }
 
 /// Writes one reply per queued command, a null array if a watched key has changed, or the error that refused them all.
-#[doc(hidden)]
 pub fn write_exec(replies: &[QueuedReply], answer: &[u8], wall_now_ns: u64, out: &mut Encoder<'_, Vec<u8>>) {
     let mut rest = match Answer::read(answer) {
         Some((Answer::Array { .. }, rest)) => rest,

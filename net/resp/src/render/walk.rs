@@ -85,7 +85,6 @@ pub(super) fn write_head<B: ReplyBuffer + ?Sized>(answer: Answer<'_>, out: &mut 
 }
 
 /// Iterates over the members of a list of byte strings, `None` for each that is something else. `None` if it is no list.
-#[doc(hidden)]
 pub fn bulks(list: Answer<'_>) -> Option<impl Iterator<Item = Option<&[u8]>>> {
     let Answer::Array { count, mut rest } = list else { return None };
     Some((0..count).map(move |_| {

@@ -41,7 +41,6 @@ fn shown_digest(password: Option<Password>, reader: Option<&str>) -> Option<Stri
 }
 
 /// Returns the `ACL LIST` line of the default user, for `reader`.
-#[doc(hidden)]
 pub fn described(password: Option<Password>, reader: Option<&str>) -> String {
     let flag = if password.is_none() { " nopass" } else { "" };
     let digest = shown_digest(password, reader).map_or_else(String::new, |digest| format!(" #{digest}"));
@@ -63,7 +62,6 @@ pub(crate) fn user(Call { session, args, view, out, outcome, .. }: Call<'_, '_>)
 }
 
 /// Writes the reply to `ACL GETUSER`.
-#[doc(hidden)]
 pub fn write_user<B: ReplyBuffer + ?Sized>(
     flags: &[&str],
     passwords: &[String],
@@ -86,7 +84,6 @@ pub fn write_user<B: ReplyBuffer + ?Sized>(
 }
 
 /// Returns as much of a rule as an error may quote: none of a password or its hash.
-#[doc(hidden)]
 pub fn shown_rule(rule: &[u8]) -> &[u8] {
     let is_secret = matches!(rule, [b'>' | b'<' | b'!' | b'#', ..]);
     &rule[..if is_secret { 1 } else { rule.len().min(RULE_BYTES_SHOWN) }]
@@ -113,7 +110,6 @@ pub(crate) fn set_user(Call { args, view, out, outcome, .. }: Call<'_, '_>) {
 }
 
 /// Returns the password that the rules of a forwarded `ACL SETUSER default` leave.
-#[doc(hidden)]
 #[must_use]
 pub fn default_password(rules: Args<'_>) -> Option<Password> {
     rules.iter().filter_map(change_for).fold(None, |password, change| match change {

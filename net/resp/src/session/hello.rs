@@ -183,11 +183,9 @@ impl<'a> Greeting<'a> {
 }
 
 /// The user of a connection that has named none.
-#[doc(hidden)]
 pub const DEFAULT_USER: &[u8] = b"default";
 
 /// The Redis version reported to clients. redis-py requires 7.4 for client-side caching.
-#[doc(hidden)]
 pub const REDIS_VERSION: &str = "7.4.0";
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";

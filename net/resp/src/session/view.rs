@@ -24,7 +24,6 @@ pub trait ServerView {
     fn role(&self) -> RoleReport;
 
     /// The identity of the node's cluster, if it knows one. `HELLO` tells it to every user.
-    #[doc(hidden)]
     fn cluster_identity(&self) -> Option<String> {
         None
     }
@@ -53,17 +52,14 @@ pub trait ServerView {
     }
 
     /// Returns the database that a connection has selected.
-    #[doc(hidden)]
     fn database_of(&self, _client: u64) -> u8 {
         0
     }
 
     /// Notes that a connection has selected another database.
-    #[doc(hidden)]
     fn record_database(&mut self, _client: u64, _database: u8) {}
 
     /// Returns the name of a connection's last command.
-    #[doc(hidden)]
     fn command_of(&self, _client: u64) -> Option<&'static str> {
         None
     }
@@ -107,7 +103,6 @@ pub trait ServerView {
     fn denials(&self, count: usize) -> Vec<AclLogEntry>;
 
     /// As [`ServerView::denials`], with all that `ACL LOG` shows.
-    #[doc(hidden)]
     fn acl_log(&self, count: usize) -> Vec<AclLogRecord> {
         let denials = self.denials(usize::MAX);
         let ids = (0..denials.len() as u64).rev();
@@ -372,8 +367,7 @@ pub struct AclLogEntry {
     pub client: String,
 }
 
-/// Repeated denials of one thing to one user. Not a stable API.
-#[doc(hidden)]
+/// Repeated denials of one thing to one user.
 #[derive(Clone, Debug)]
 pub struct AclLogRecord {
     pub latest: AclLogEntry,

@@ -78,86 +78,71 @@ impl Argument {
         }
     }
 
-    #[doc(hidden)]
     pub const fn string(name: &'static str) -> Self {
         Self::new(name, ArgumentKind::String)
     }
 
-    #[doc(hidden)]
     pub const fn integer(name: &'static str) -> Self {
         Self::new(name, ArgumentKind::Integer)
     }
 
-    #[doc(hidden)]
     pub const fn double(name: &'static str) -> Self {
         Self::new(name, ArgumentKind::Double)
     }
 
-    #[doc(hidden)]
     pub const fn key(name: &'static str) -> Self {
         Self::new(name, ArgumentKind::Key(0))
     }
 
     /// A key of the command's second key specification.
-    #[doc(hidden)]
     pub const fn second_key(name: &'static str) -> Self {
         Self::new(name, ArgumentKind::Key(1))
     }
 
-    #[doc(hidden)]
     pub const fn pattern(name: &'static str) -> Self {
         Self::new(name, ArgumentKind::Pattern)
     }
 
-    #[doc(hidden)]
     pub const fn unix_time(name: &'static str) -> Self {
         Self::new(name, ArgumentKind::UnixTime)
     }
 
-    #[doc(hidden)]
     pub const fn word(name: &'static str, token: &'static str) -> Self {
         Self::new(name, ArgumentKind::PureToken).token(token)
     }
 
-    #[doc(hidden)]
     pub const fn one_of(name: &'static str, choices: &'static [Argument]) -> Self {
         let mut argument = Self::new(name, ArgumentKind::OneOf);
         argument.arguments = choices;
         argument
     }
 
-    #[doc(hidden)]
     pub const fn block(name: &'static str, parts: &'static [Argument]) -> Self {
         let mut argument = Self::new(name, ArgumentKind::Block);
         argument.arguments = parts;
         argument
     }
 
-    #[doc(hidden)]
     pub const fn token(mut self, token: &'static str) -> Self {
         self.token = Some(token);
         self
     }
 
-    #[doc(hidden)]
     pub const fn since(mut self, version: &'static str) -> Self {
         self.since = Some(version);
         self
     }
 
-    #[doc(hidden)]
     pub const fn optional(mut self) -> Self {
         self.is_optional = true;
         self
     }
 
-    #[doc(hidden)]
     pub const fn multiple(mut self) -> Self {
         self.is_multiple = true;
         self
     }
 
-    #[doc(hidden)]
     pub const fn multiple_token(mut self) -> Self {
         self.is_multiple = true;
         self.is_multiple_token = true;

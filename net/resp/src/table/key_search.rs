@@ -7,7 +7,6 @@ use crate::Args;
 
 /// One key specification, as `COMMAND` publishes it.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub enum KeySearch {
     Range(KeySpec),
     /// The argument at this index says how many keys follow it.

@@ -11,7 +11,6 @@ use crate::plan::token;
 
 /// An option that `REQUEST.RUN` adds to any write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum WriteOption {
     Fence,
     Ack,
@@ -48,7 +47,6 @@ impl WriteOption {
 /// A write that ends in an option which its command does not take. Its text is the error reply, whose code is not
 /// `ERR` because phpredis would return `false` for that.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct Misplaced {
     pub(super) row: &'static CommandRow,
     option: WriteOption,

@@ -37,13 +37,10 @@ pub enum Checked {
 #[derive(Debug)]
 pub struct Denial {
     /// As in `ACL LOG`.
-    #[doc(hidden)]
     pub reason: &'static str,
     /// The command, key or channel, cut to a length that an error may quote.
-    #[doc(hidden)]
     pub object: Vec<u8>,
     /// The error without its code.
-    #[doc(hidden)]
     pub text: String,
 }
 

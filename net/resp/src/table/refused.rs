@@ -35,7 +35,6 @@ pub(super) fn subcommand_advice(container: &str, verb: &[u8]) -> Option<&'static
 
 /// Whether a command or `container|subcommand` is one of Redis 7.4 or Valkey 9.1 that is missing here. ACL rules may name it, so
 /// that existing ones load. The subcommands of a missing container are not checked.
-#[doc(hidden)]
 pub fn is_missing(name: &str) -> bool {
     let is_listed =
         |name: &str| REFUSED.iter().flat_map(|family| family.names).chain(UNEXPLAINED).any(|it| *it == name);

@@ -62,7 +62,6 @@ pub struct CommandRow {
 
 /// Which earlier requests of its connection a command waits for, besides those that conflict with its keys.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub enum Barrier {
     None,
     Writes,
@@ -75,7 +74,6 @@ pub enum Barrier {
 
 /// A command that begins or ends a transaction, or watches keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Control {
     Multi,
     Exec,
@@ -86,7 +84,6 @@ pub enum Control {
 
 /// Something about a command that a node acts on. Unlike [`Flags`], it is not published.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub enum Property {
     /// Counts toward `keyspace_hits` and `keyspace_misses`.
     Lookup,

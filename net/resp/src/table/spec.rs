@@ -136,7 +136,6 @@ pub(super) fn is_ack_level(word: &[u8]) -> bool {
 
 /// A command with its arguments, as help shows it.
 #[expect(missing_debug_implementations, reason = "not a public API")]
-#[doc(hidden)]
 pub struct Syntax {
     pub(crate) name: &'static str,
     pub(crate) arguments: &'static [Argument],

@@ -550,7 +550,7 @@ impl fmt::Display for ConfigErrors {
 impl std::error::Error for ConfigErrors {}
 
 /// Maximum number of errors reported: about one screenful.
-pub const ERRORS_MAX: usize = 50;
+pub(crate) const ERRORS_MAX: usize = 50;
 
 const _: () = assert!(CPUS_MAX < PORT_DISTANCE as usize, "a node and its CPUs' doors fit between two base ports");
 

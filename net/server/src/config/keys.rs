@@ -11,7 +11,8 @@
 
 mod table;
 
-pub use table::{KEYS, KeyId};
+pub(crate) use table::KEYS;
+pub use table::KeyId;
 
 pub use super::value::Kind;
 use super::value::{Raw, Value, ValueProblem};
@@ -21,7 +22,7 @@ use super::value::{Raw, Value, ValueProblem};
 pub struct Key {
     /// The key's identifier.
     pub id: KeyId,
-    /// Its TOML section; [`PEERS`] is an array of tables.
+    /// Its TOML section; `peers` is an array of tables.
     pub section: &'static str,
     /// Its name there.
     pub name: &'static str,
@@ -74,7 +75,7 @@ impl Key {
     /// Reads a value that was written for this key.
     ///
     /// # Errors
-    /// A [`ValueProblem`] if `raw` is invalid for this key.
+    /// If `raw` is invalid for this key.
     pub fn read(&self, raw: &Raw) -> Result<Value, ValueProblem> {
         Value::read(self.kind, raw)
     }
@@ -92,7 +93,7 @@ impl Key {
 }
 
 /// The sections of the file, in the order in which they are printed.
-pub const SECTIONS: &[(&str, &str)] = &[
+pub(crate) const SECTIONS: &[(&str, &str)] = &[
     ("cluster", "cluster-wide settings; the same on every node"),
     ("node", "settings of this node"),
     ("listen", "listen addresses; for resp, native and peer, each CPU also listens on base port + 1 + its index"),
@@ -109,7 +110,7 @@ pub const SECTIONS: &[(&str, &str)] = &[
 ];
 
 /// The array of tables with the other nodes.
-pub const PEERS: &str = "peers";
+pub(crate) const PEERS: &str = "peers";
 
 /// The most CPUs of one node: with a base port of its own each node stays 20 ports from the next on its machine.
 pub const CPUS_MAX: usize = 16;
@@ -119,16 +120,16 @@ pub const CPUS_MAX: usize = 16;
 pub const PORT_DISTANCE: u16 = 20;
 
 /// The most entries under `[[peers]]`. The connections of a node grow with its peers and its CPUs.
-pub const PEERS_MAX: usize = 63;
+pub(crate) const PEERS_MAX: usize = 63;
 
 /// The most bytes of a configuration file. A file of all keys and all peers has less than 16 KiB.
-pub const FILE_BYTES_MAX: u64 = 1 << 20;
+pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The part of a CPU's log memory that the uncommitted entries of one group may take, as a divisor.
-pub const LOG_SHARE: u64 = quorate_engine::config::UNCOMMITTED_SHARE as u64;
+pub(crate) const LOG_SHARE: u64 = quorate_engine::config::UNCOMMITTED_SHARE as u64;
 
 /// What an entry of the log has around its key and value: its header, padding, and the operands of a command.
-pub const ENTRY_OVERHEAD: u64 = quorate_engine::config::ENTRY_OVERHEAD_BYTES as u64;
+pub(crate) const ENTRY_OVERHEAD: u64 = quorate_engine::config::ENTRY_OVERHEAD_BYTES as u64;
 
 #[cfg(test)]
 mod tests {

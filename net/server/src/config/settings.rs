@@ -181,6 +181,8 @@ pub struct PeerSettings {
     pub unix: Option<PathBuf>,
 }
 
+// For the node and the command line.
+#[doc(hidden)]
 impl Settings {
     /// Returns the value of a key; `None` if it is unset and has no constant default.
     pub(super) fn value(&self, id: KeyId) -> Option<&Value> {
@@ -245,13 +247,11 @@ impl Settings {
     }
 
     /// Returns `None` without `listen.http`.
-    #[doc(hidden)]
     pub fn http(&self) -> Option<HttpSettings> {
         HttpSettings::of(&self.entries)
     }
 
     /// Returns `listen.standalone`.
-    #[doc(hidden)]
     pub fn standalone(&self) -> Option<SocketAddr> {
         if let Value::Address(address) = self.value(KeyId::ListenStandalone)? { Some(*address) } else { None }
     }
@@ -415,6 +415,8 @@ impl Settings {
 }
 
 /// Joining a cluster.
+// For the node and the command line.
+#[doc(hidden)]
 impl Settings {
     /// Iterates over `cluster.join`.
     pub(crate) fn seeds(&self) -> impl Iterator<Item = Endpoint> {
@@ -429,7 +431,6 @@ impl Settings {
     }
 
     /// Whether nothing about a cluster was configured, so that the node has founded one by itself.
-    #[doc(hidden)]
     pub fn is_bare(&self) -> bool {
         self.configured_id().is_none() && self.seeds().next().is_none() && !self.has_joined()
     }

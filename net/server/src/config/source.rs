@@ -29,7 +29,7 @@ impl fmt::Display for Place {
 }
 
 /// The name and contents of a configuration file.
-pub struct SourceText {
+pub(super) struct SourceText {
     name: Arc<str>,
     text: String,
 }
@@ -44,13 +44,13 @@ impl fmt::Debug for SourceText {
 impl SourceText {
     /// Keeps `text`, which was read from `name`.
     #[must_use]
-    pub fn new(name: &str, text: String) -> Self {
+    pub(super) fn new(name: &str, text: String) -> Self {
         Self { name: name.into(), text }
     }
 
     /// Returns the text.
     #[must_use]
-    pub fn text(&self) -> &str {
+    pub(super) fn text(&self) -> &str {
         &self.text
     }
 
@@ -58,7 +58,7 @@ impl SourceText {
     ///
     /// Cost: O(length of the text), which is small.
     #[must_use]
-    pub fn place(&self, span: Range<usize>) -> Place {
+    pub(super) fn place(&self, span: Range<usize>) -> Place {
         let start = floor_boundary(&self.text, span.start);
         let end = floor_boundary(&self.text, span.end.max(start));
         let before = &self.text[..start];
@@ -77,7 +77,7 @@ impl SourceText {
     /// Only section headers and lines with known, non-secret keys are shown in full. Other lines show at most the key,
     /// since a mistyped key may be followed by a password.
     #[must_use]
-    pub fn excerpt(&self, place: &Place) -> Option<String> {
+    pub(super) fn excerpt(&self, place: &Place) -> Option<String> {
         let line = showable(self.text.lines().nth(place.line - 1)?)?;
         if place.column > line.chars().count() + 1 {
             return None;

@@ -134,13 +134,11 @@ impl Facts {
         Ok(Self { settings, node, placement, cpu_count, fingerprint, started, engine, resolver, location, addresses })
     }
 
-    #[doc(hidden)]
     pub fn with_machines(self, machines: Machines) -> Self {
         Self { engine: self.engine.with_machines(machines), ..self }
     }
 
     /// Returns the addresses that this node announces.
-    #[doc(hidden)]
     pub fn location(&self) -> &Location {
         &self.location
     }

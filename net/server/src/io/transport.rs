@@ -67,7 +67,7 @@ pub(crate) use watchdog::{Watchdog, shortest_round_trip};
 /// Callbacks through which a transport delivers network events.
 ///
 /// ```
-/// use quorate_server::transport::{CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr};
+/// use quorate_server::io::transport::{CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr};
 ///
 /// /// Sends back what comes in.
 /// struct Echo {
@@ -110,20 +110,17 @@ pub trait Handler {
     }
 
     /// Whether the turn may go on. If not, the transport leaves all but a small share of its input, sends and closes to the next one.
-    #[doc(hidden)]
     fn has_time(&mut self) -> bool {
         true
     }
 
     /// Whether long input and new connections wait for a later turn, because earlier work should finish first.
-    #[doc(hidden)]
     fn postpones_bulk(&self) -> bool {
         false
     }
 
     /// Whether the input that is about to be delivered should be discarded, and `conn` closed, if the peer has reset it meanwhile.
     /// Finding that out takes a system call.
-    #[doc(hidden)]
     fn discards_if_reset(&self, _conn: ConnId) -> bool {
         false
     }

@@ -127,7 +127,6 @@ impl Happenings {
     }
 
     /// As [`Happenings::take`], for failures and recoveries only: not for ordinary starts, drains or moves.
-    #[doc(hidden)]
     pub fn take_failure(&mut self, event: &Value) -> Option<Line> {
         let node = node_of(event["run"].as_str().or(event["replica"].as_str()).unwrap_or_default());
         let line = self.take(event)?;

@@ -14,7 +14,7 @@ use crate::cli::{Exit, Failure};
 
 /// Arguments of `quorate core`.
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
 }
@@ -128,7 +128,7 @@ struct Set {
 /// # Errors
 /// [`Exit::Unreachable`] if the node does not answer, [`Exit::NoQuorum`] if too few of the core do, [`Exit::Conflict`] if another
 /// client was first, [`Exit::Failed`] if it is refused for another reason.
-pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let text = match &arguments.command {
         Command::AcceptLoss(AcceptLoss { group, endpoint, .. }) => {
             let scope = group.map_or("ALL".to_owned(), |group| group.to_string());

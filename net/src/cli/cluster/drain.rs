@@ -17,7 +17,7 @@ use crate::cli::{Exit, Failure};
 /// would remain. With fewer than `replicas` other nodes, groups keep fewer replicas. A drained node still forwards requests;
 /// restarting it ends the drain.
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// The node to drain
     #[arg(value_name = "NODE")]
     node: u16,
@@ -39,7 +39,7 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 /// # Errors
 /// [`Exit::Unreachable`] if the node that is asked does not answer, [`Exit::NoQuorum`] if too few of the core do or too few nodes would
 /// be left, [`Exit::Failed`] if there is no such node.
-pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let Arguments { node, wait, cancel, endpoint } = arguments;
     let number = node.to_string();
     let mut question: Vec<&[u8]> = vec![b"CORE", b"DRAIN", number.as_bytes()];

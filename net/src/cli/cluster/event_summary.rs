@@ -1,3 +1,3 @@
 //! Events of a cluster as a few lines for people.
 
-pub use quorate_server::report::happenings::{Happenings, Line};
+pub(crate) use quorate_server::report::happenings::{Happenings, Line};

@@ -20,7 +20,7 @@ use crate::connectors::ingest::{self, FeedKind, Notice, Origin, Settings, Tally,
 /// Arguments of `quorate ingest`.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("writes").args(["key", "command", "forget"]).required(true).multiple(true)))]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// kafka://HOST[:PORT]/TOPIC (kafka+tls:// for TLS), nats://HOST[:PORT]/STREAM (tls:// requires TLS),
     /// mqtt://HOST[:PORT]/TOPIC, or - for standard input. Each message is a JSON object. Credentials come from KAFKA_USER,
     /// KAFKA_PASSWORD and KAFKA_SASL_MECHANISM, NATS_USER and NATS_PASSWORD, NATS_TOKEN, MQTT_USER and MQTT_PASSWORD, or
@@ -122,7 +122,7 @@ pub(in crate::cli) fn source(text: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// Messages cannot be received, or what they are to write does not fit them; [`Exit::Unreachable`] if there is no cluster.
-pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let origin = arguments.origin().map_err(|why| Failure::new(Exit::Usage, anyhow::anyhow!(why)))?;
     let usage = |error| Failure::new(Exit::Usage, error);
     let writes = WriteText::pair(&arguments.key, &arguments.value).map_err(usage)?;

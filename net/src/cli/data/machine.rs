@@ -15,9 +15,9 @@ use tempfile::NamedTempFile;
 use self::pager::Pager;
 use super::replay_options::warn;
 use crate::archive::{Directory, Replay};
+use crate::cli::cluster::status::failure;
 use crate::cli::endpoint::Door;
 use crate::cli::resp_client::{AskError, Asker, Reply};
-use crate::cli::status::failure;
 use crate::cli::terminal::{escaped, write_output};
 use crate::cli::{Exit, Failure};
 

@@ -1,8 +1,8 @@
 //! `quorate replay`: sends the rows of a file to a cluster, as fast as they were recorded or faster.
 
-pub mod progress;
-pub mod sender;
-pub mod tally;
+pub(crate) mod progress;
+pub(crate) mod sender;
+pub(crate) mod tally;
 
 mod commands;
 mod pipe;
@@ -33,7 +33,7 @@ use tally::{PROBLEMS_MAX, Tally};
 
 /// Arguments of `quorate replay`.
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// CSV, NDJSON or ITCH 5.0 file, optionally gzipped; - reads standard input (for live feeds use `quorate ingest`)
     file: PathBuf,
     /// Native-protocol addresses of the nodes (listen.native, not the Redis port), tried in turn
@@ -72,13 +72,13 @@ impl Arguments {
 
 /// Most writes under way unless something else is said: enough to keep a local cluster busy, and far below what its
 /// nodes let wait.
-pub const WINDOW_DEFAULT: usize = 1024;
+pub(crate) const WINDOW_DEFAULT: usize = 1024;
 
 /// Reads the size of a window.
 ///
 /// # Errors
 /// It is none.
-pub fn window(text: &str) -> Result<usize, String> {
+pub(crate) fn window(text: &str) -> Result<usize, String> {
     let window = text.parse().ok().filter(|window| (1..=WINDOW_MAX).contains(window));
     window.ok_or_else(|| format!("expected a number from 1 to {WINDOW_MAX}"))
 }
@@ -87,7 +87,7 @@ pub fn window(text: &str) -> Result<usize, String> {
 ///
 /// # Errors
 /// What is wrong with the file or its mapping; [`Exit::Unreachable`] if there is no cluster.
-pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let Replay { reader, speed } = arguments.open()?;
     let client = log_in(&arguments.connect, arguments.window, &arguments.login)?;
     let is_interrupted = stop_flag()?;
@@ -142,7 +142,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
 ///
 /// # Errors
 /// Each with the exit code it means, and with what to do.
-pub fn connect(options: ClientOptions) -> Result<Client, Failure> {
+pub(crate) fn connect(options: ClientOptions) -> Result<Client, Failure> {
     connect_with(options, &Security::default())
 }
 
@@ -181,7 +181,7 @@ fn connect_with(options: ClientOptions, security: &Security) -> Result<Client, F
 
 /// Writes what went wrong, one line each.
 #[must_use]
-pub fn problem_lines(tally: &Tally, paint: Paint) -> String {
+pub(crate) fn problem_lines(tally: &Tally, paint: Paint) -> String {
     let mut out = String::new();
     for problem in tally.problems() {
         out.push_str(&format!("{} {problem}\n", paint.text(Tone::Bad, "error:")));

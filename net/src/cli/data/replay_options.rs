@@ -13,7 +13,7 @@ use crate::connectors::feed::{
 
 /// How a file is replayed. Without any of these a known recording is recognised and everything else is refused.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
-pub struct ReplayOptions {
+pub(crate) struct ReplayOptions {
     /// Input format [default: detected from the file name or content]
     #[arg(long, value_enum, value_name = "FORMAT")]
     format: Option<FormatName>,
@@ -142,7 +142,7 @@ impl FormatName {
 
 /// A file that is open, and how fast it is to be replayed.
 #[derive(Debug)]
-pub struct Replay {
+pub(crate) struct Replay {
     /// The rows.
     pub reader: Reader,
     /// How fast.
@@ -152,7 +152,7 @@ pub struct Replay {
 /// A replay at a speed of something that has no times.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{file}: --speed {speed} needs a time column; name one with --time, or use --speed max")]
-pub struct NoTimes {
+pub(crate) struct NoTimes {
     /// The file.
     pub file: String,
     /// The speed that was asked for.
@@ -162,13 +162,13 @@ pub struct NoTimes {
 impl ReplayOptions {
     /// Returns how fast, if it was said.
     #[must_use]
-    pub fn speed(&self) -> Option<Speed> {
+    pub(crate) fn speed(&self) -> Option<Speed> {
         self.speed
     }
 
     /// Whether anything was said that only a file makes sense of.
     #[must_use]
-    pub fn is_about_a_file(&self) -> bool {
+    pub(crate) fn is_about_a_file(&self) -> bool {
         *self != Self { speed: self.speed, ..Self::default() }
     }
 
@@ -178,7 +178,7 @@ impl ReplayOptions {
     /// # Errors
     /// [`Exit::Usage`] if the flags do not fit the file: an unknown column, a template that cannot be read, a speed
     /// without times. [`Exit::Failed`] if the file cannot be read.
-    pub fn open(&self, path: &Path, speed_default: Speed) -> Result<Replay, Failure> {
+    pub(crate) fn open(&self, path: &Path, speed_default: Speed) -> Result<Replay, Failure> {
         self.open_with(path, speed_default, &[], &[])
     }
 

@@ -68,7 +68,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
 pub(super) fn run_node(command: &NodeCommand) -> Result<Exit, Failure> {
     follow_parent();
     match command {
-        NodeCommand::Start(arguments) => start::run_with(Machines::default().with::<Book>(), arguments),
+        NodeCommand::Start(arguments) => start::run(Machines::default().with::<Book>(), arguments),
         NodeCommand::Load { address } => {
             load::run(address).map(|()| Exit::Done).map_err(|error| Failure::new(Exit::Failed, error))
         }

@@ -21,7 +21,7 @@ use crate::connectors::feed::{Dialect, Random, Table};
 
 /// Arguments of `quorate demo factory`.
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// CSV file to play instead of generated readings, with a time column and a temperature column
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
@@ -53,7 +53,7 @@ struct Reading {
 ///
 /// # Errors
 /// What is wrong with the file; see [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.
-pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let is_interrupted = stop_flag()?;
     if arguments.safe.is_nan() || arguments.limit.is_nan() || arguments.safe > arguments.limit {
         let error = anyhow::anyhow!("--safe must be a number no greater than --limit");

@@ -26,7 +26,7 @@ use crate::client::blocking::{Client, RequestError};
 
 /// Arguments of `quorate demo failover`.
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Number of times to kill and restart a node
     #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     kills: u32,
@@ -41,7 +41,7 @@ pub struct Arguments {
 ///
 /// # Errors
 /// See [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.
-pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let is_interrupted = stop_flag()?;
     let options = LocalOptions { is_interrupted: Arc::clone(&is_interrupted), ..arguments.local.options() };
     if arguments.local.node_count() < 3 {

@@ -22,7 +22,7 @@ use crate::connectors::feed::Random;
 
 /// Arguments of `quorate demo insurer`.
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Number of policies
     #[arg(long, value_name = "NUMBER", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(10..=40_000))]
     policies: u32,
@@ -46,7 +46,7 @@ struct Policy {
 ///
 /// # Errors
 /// See [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.
-pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let options = LocalOptions { is_interrupted: stop_flag()?, ..arguments.local.options() };
     let seed = seed_or_random(arguments.seed);
     on_nodes(&options, |cluster| play(&policies(arguments.policies, seed), seed, cluster, &options))

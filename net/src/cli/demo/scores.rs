@@ -34,7 +34,7 @@ use recording::{Recording, read_names};
 
 /// Arguments of `quorate demo scores`.
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// CSV file to play instead of generated matches, with the columns match_id, period, event_sec, team_id, event_name and
     /// tags of the public data set of Pappalardo et al. (2019)
     #[arg(long, value_name = "FILE")]
@@ -61,7 +61,7 @@ pub struct Arguments {
 ///
 /// # Errors
 /// What is wrong with a file; see [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.
-pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let is_interrupted = stop_flag()?;
     let (recording, title) = match &arguments.file {
         Some(path) => {

@@ -17,7 +17,7 @@ use crate::connectors::feed::Random;
 
 /// Arguments of `quorate demo settlement`.
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Number of trades
     #[arg(long, value_name = "NUMBER", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     trades: u32,
@@ -47,7 +47,7 @@ enum Response {
 ///
 /// # Errors
 /// See [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.
-pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let options = LocalOptions { is_interrupted: stop_flag()?, ..arguments.local.options() };
     let seed = seed_or_random(arguments.seed);
     on_nodes(&options, |cluster| play(arguments.trades, seed, cluster, &options))

@@ -39,7 +39,7 @@ use monitor::Monitor;
 
 /// Arguments of `quorate demo trading`.
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// A recording to play instead of generated ticks: CSV, NDJSON or ITCH 5.0
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
@@ -68,7 +68,7 @@ pub struct Arguments {
 ///
 /// # Errors
 /// What is wrong with the file; see [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.
-pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let is_interrupted = stop_flag()?;
     let input = Input::open(arguments)?;
     let options = LocalOptions {

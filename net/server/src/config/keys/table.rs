@@ -27,8 +27,8 @@ macro_rules! keys {
             $($id,)*
         }
 
-        /// Every key, in the order of [`KeyId`].
-        pub static KEYS: &[Key] =
+        /// Every key, in the order of the ids.
+        pub(crate) static KEYS: &[Key] =
             &[$(Key { id: KeyId::$id, section: $place.0, name: $place.1, kind: $kind, default: $default, help: $help },)*];
     };
 }

@@ -23,9 +23,9 @@ use super::pager::Pager;
 use super::{TIMEOUT, failed, items};
 use crate::archive::Directory;
 use crate::cli::Failure;
+use crate::cli::cluster::status::{ask_node, failure};
 use crate::cli::endpoint::Door;
 use crate::cli::resp_client::{AskError, Asker, Reply};
-use crate::cli::status::{ask_node, failure};
 use crate::cli::terminal::{escaped, write_output};
 use crate::client::follow::StreamId;
 

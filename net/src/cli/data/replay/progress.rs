@@ -15,7 +15,7 @@ use crate::client::Token;
 
 /// How progress is shown.
 #[derive(Debug)]
-pub enum Progress {
+pub(crate) enum Progress {
     /// In place.
     Live(ProgressBar),
     /// One line a second.
@@ -27,7 +27,7 @@ pub enum Progress {
 impl Progress {
     /// Looks at what standard output and standard error are.
     #[must_use]
-    pub fn new(is_json: bool) -> Self {
+    pub(crate) fn new(is_json: bool) -> Self {
         if is_json {
             return Self::Json;
         }
@@ -42,7 +42,7 @@ impl Progress {
 
     /// As [`Progress::new`], and shows how many of `rows` are done, if that is known.
     #[must_use]
-    pub fn with_rows(is_json: bool, rows: Option<u64>) -> Self {
+    pub(crate) fn with_rows(is_json: bool, rows: Option<u64>) -> Self {
         let progress = Self::new(is_json);
         if let (Self::Live(bar), Some(rows)) = (&progress, rows) {
             let template = "{bar:40.green} {human_pos} of {human_len} rows acknowledged\n{msg}";
@@ -53,7 +53,7 @@ impl Progress {
     }
 
     /// Shows how many rows are done.
-    pub fn advance(&self, rows: u64) {
+    pub(crate) fn advance(&self, rows: u64) {
         if let Self::Live(bar) = self {
             bar.set_position(rows);
         }
@@ -63,7 +63,7 @@ impl Progress {
     ///
     /// # Errors
     /// Standard output is closed.
-    pub fn line(&self, text: &str) -> Result<(), Failure> {
+    pub(crate) fn line(&self, text: &str) -> Result<(), Failure> {
         match self {
             Self::Live(bar) => {
                 bar.println(text);
@@ -74,7 +74,7 @@ impl Progress {
     }
 
     /// Shows a line in place of the last one, on a terminal.
-    pub fn update(&self, text: impl FnOnce() -> String) {
+    pub(crate) fn update(&self, text: impl FnOnce() -> String) {
         if let Self::Live(bar) = self {
             bar.set_message(text());
             bar.tick();
@@ -82,7 +82,7 @@ impl Progress {
     }
 
     /// Takes away what was in place.
-    pub fn finish(&self) {
+    pub(crate) fn finish(&self) {
         if let Self::Live(bar) = self {
             bar.finish_and_clear();
         }
@@ -91,14 +91,14 @@ impl Progress {
 
 /// Two rhythms: of lines, and of what changes in place.
 #[derive(Debug)]
-pub struct Rhythm {
+pub(crate) struct Rhythm {
     line_at: Instant,
     update_at: Instant,
 }
 
 /// What is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Beat {
+pub(crate) enum Beat {
     /// Nothing.
     None,
     /// What changes in place.
@@ -110,12 +110,12 @@ pub enum Beat {
 impl Rhythm {
     /// Starts at `now`.
     #[must_use]
-    pub fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self { line_at: now.saturating_add(LINE_INTERVAL), update_at: now }
     }
 
     /// Returns what is due at `now`.
-    pub fn beat(&mut self, now: Instant) -> Beat {
+    pub(crate) fn beat(&mut self, now: Instant) -> Beat {
         if now >= self.line_at {
             // From the time it was due, so that seconds stay seconds; after a long pause from now.
             self.line_at = self.line_at.saturating_add(LINE_INTERVAL).max(now);

@@ -28,7 +28,7 @@ use crate::client::{Completion, Outcome, SubmitError, Token};
 use crate::connectors::feed::{Feed, FeedError, Pacer, Row, Speed};
 
 /// Who watches a replay, and may end it.
-pub trait Watcher {
+pub(crate) trait Watcher {
     /// A quorum holds a write.
     fn acknowledged(&mut self, key: &[u8], value: &[u8], token: &Token);
 
@@ -41,7 +41,7 @@ pub trait Watcher {
 
 /// Whether a replay goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flow {
+pub(crate) enum Flow {
     /// Read the next row.
     Continue,
     /// Read no more; what is under way is waited for.
@@ -50,7 +50,7 @@ pub enum Flow {
 
 /// How a replay ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finished {
+pub(crate) enum Finished {
     /// All rows were read.
     AllRows,
     /// The watcher had seen enough.
@@ -61,7 +61,7 @@ pub enum Finished {
 
 /// Replays a feed through a client and tracks the outcome of each write.
 #[derive(Debug)]
-pub struct Sender {
+pub(crate) struct Sender {
     client: Client,
     speed: Speed,
     ledger: Ledger,
@@ -102,7 +102,7 @@ struct Flight {
 impl Sender {
     /// Sends over `client`.
     #[must_use]
-    pub fn new(mut client: Client, speed: Speed) -> Self {
+    pub(crate) fn new(mut client: Client, speed: Speed) -> Self {
         client.report_sink_refusals();
         let now = clock::now();
         let ledger = Ledger {
@@ -119,7 +119,7 @@ impl Sender {
     ///
     /// # Errors
     /// What the watcher says. Rows that cannot be used and writes that fail are counted.
-    pub fn run(&mut self, feed: &mut dyn Feed, watcher: &mut dyn Watcher) -> Result<Finished, Failure> {
+    pub(crate) fn run(&mut self, feed: &mut dyn Feed, watcher: &mut dyn Watcher) -> Result<Finished, Failure> {
         let started = clock::now();
         self.ledger.tally = Tally::new(started);
         let mut pacer = Pacer::new(self.speed);
@@ -168,7 +168,7 @@ impl Sender {
 
     /// Returns what became of the writes.
     #[must_use]
-    pub fn tally(&self) -> &Tally {
+    pub(crate) fn tally(&self) -> &Tally {
         &self.ledger.tally
     }
 
@@ -349,7 +349,7 @@ impl RowsInFlight {
 
 /// Writes a key for people.
 #[must_use]
-pub fn shown(key: &[u8]) -> String {
+pub(crate) fn shown(key: &[u8]) -> String {
     String::from_utf8_lossy(key).chars().take(60).collect::<String>().escape_debug().to_string()
 }
 

@@ -18,7 +18,7 @@ use crate::cli::terminal::escaped;
 
 /// The counts, latencies and first few errors of a replay.
 #[derive(Debug)]
-pub struct Tally {
+pub(crate) struct Tally {
     /// Rows read.
     pub rows: u64,
     /// Rows whose writes were all acknowledged.
@@ -43,7 +43,7 @@ pub struct Tally {
 
 /// What happened since the last look.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Interval {
+pub(crate) struct Interval {
     /// Seconds since the start.
     pub elapsed_s: f64,
     /// Writes acknowledged a second.
@@ -54,7 +54,7 @@ pub struct Interval {
 
 /// Latencies in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Latency {
+pub(crate) struct Latency {
     /// Half of them were at most this.
     pub p50_ns: u64,
     /// 99 of 100 were.
@@ -68,7 +68,7 @@ pub struct Latency {
 impl Tally {
     /// Starts at `now`.
     #[must_use]
-    pub fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self {
             rows: 0,
             rows_acknowledged: 0,
@@ -87,7 +87,7 @@ impl Tally {
     }
 
     /// Counts one write that is acknowledged at `now`.
-    pub fn record_acknowledged(&mut self, from: Instant, now: Instant) {
+    pub(crate) fn record_acknowledged(&mut self, from: Instant, now: Instant) {
         let latency_ns = nanos(now.since(from));
         self.total.acknowledged.saturating_record(latency_ns);
         self.interval.acknowledged.saturating_record(latency_ns);
@@ -104,31 +104,31 @@ impl Tally {
     }
 
     /// Counts something that went wrong.
-    pub fn record_error(&mut self, problem: impl FnOnce() -> String) {
+    pub(crate) fn record_error(&mut self, problem: impl FnOnce() -> String) {
         self.errors += 1;
         self.keep_problem(problem);
     }
 
     /// Counts a write whose outcome is unknown.
-    pub fn record_unknown(&mut self, problem: impl FnOnce() -> String) {
+    pub(crate) fn record_unknown(&mut self, problem: impl FnOnce() -> String) {
         self.unknown += 1;
         self.keep_problem(problem);
     }
 
     /// Says what went wrong, as far as it was kept.
     #[must_use]
-    pub fn problems(&self) -> &[String] {
+    pub(crate) fn problems(&self) -> &[String] {
         &self.problems
     }
 
     /// Whether everything that was read was acknowledged.
     #[must_use]
-    pub fn is_clean(&self) -> bool {
+    pub(crate) fn is_clean(&self) -> bool {
         self.errors == 0 && self.unknown == 0 && self.rows == self.rows_acknowledged
     }
 
     /// Returns what happened since this was called last.
-    pub fn take_interval(&mut self, now: Instant) -> Interval {
+    pub(crate) fn take_interval(&mut self, now: Instant) -> Interval {
         let length = now.since(self.interval_started).max(Duration::from_millis(1));
         let interval = Interval {
             elapsed_s: now.since(self.started).as_secs_f64(),
@@ -142,25 +142,25 @@ impl Tally {
 
     /// Returns the latencies of all writes.
     #[must_use]
-    pub fn latency(&self) -> Option<Latency> {
+    pub(crate) fn latency(&self) -> Option<Latency> {
         self.total.latency()
     }
 
     /// Returns how long it took from the start to the last acknowledgement.
     #[must_use]
-    pub fn elapsed(&self) -> Duration {
+    pub(crate) fn elapsed(&self) -> Duration {
         self.ended.since(self.started)
     }
 
     /// Returns how many writes were acknowledged a second.
     #[must_use]
-    pub fn per_second(&self) -> f64 {
+    pub(crate) fn per_second(&self) -> f64 {
         self.acknowledged as f64 / self.elapsed().max(Duration::from_millis(1)).as_secs_f64()
     }
 
     /// Writes the summary for people.
     #[must_use]
-    pub fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let latency = self.latency().map_or_else(
             || "-".to_owned(),
             |latency| {
@@ -198,7 +198,7 @@ impl Tally {
 
     /// Writes the summary for programs.
     #[must_use]
-    pub fn summary_json(&self) -> Value {
+    pub(crate) fn summary_json(&self) -> Value {
         let latency = self.latency();
         let of = |number: fn(&Latency) -> u64| latency.as_ref().map(|latency| number(latency) as f64 / 1e3);
         json!({
@@ -230,7 +230,7 @@ impl Tally {
 impl Interval {
     /// Writes one line for people.
     #[must_use]
-    pub fn line(&self) -> String {
+    pub(crate) fn line(&self) -> String {
         let rate = grouped(rounded(self.per_second));
         let head = format!("{:>4.0} s  {rate:>9} writes/s", self.elapsed_s);
         match &self.latency {
@@ -246,7 +246,7 @@ impl Interval {
 
     /// Writes one line for programs.
     #[must_use]
-    pub fn json(&self, tally: &Tally, outstanding: usize) -> Value {
+    pub(crate) fn json(&self, tally: &Tally, outstanding: usize) -> Value {
         let of = |number: fn(&Latency) -> u64| self.latency.as_ref().map(|latency| number(latency) as f64 / 1e3);
         json!({
             "kind": "second",
@@ -296,13 +296,13 @@ impl Waits {
 
 /// Writes a time in microseconds, with a decimal as long as it says something.
 #[must_use]
-pub fn micros(ns: u64) -> String {
+pub(crate) fn micros(ns: u64) -> String {
     if ns < 100_000 { format!("{:.1} µs", ns as f64 / 1e3) } else { format!("{} µs", grouped(ns / 1_000)) }
 }
 
 /// Writes a number with a comma between thousands.
 #[must_use]
-pub fn grouped(number: u64) -> String {
+pub(crate) fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
     for (index, digit) in digits.chars().enumerate() {
@@ -316,14 +316,14 @@ pub fn grouped(number: u64) -> String {
 
 /// Rounds a rate, which is never negative, to a whole number.
 #[must_use]
-pub fn rounded(rate: f64) -> u64 {
+pub(crate) fn rounded(rate: f64) -> u64 {
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate is positive and below 2^63")]
     let whole = rate.round() as u64;
     whole
 }
 
 /// How many problems are kept as text.
-pub const PROBLEMS_MAX: usize = 5;
+pub(crate) const PROBLEMS_MAX: usize = 5;
 const LATENCY_MIN_NS: u64 = 100;
 const LATENCY_MAX_NS: u64 = 3_600_000_000_000;
 
