@@ -24,7 +24,7 @@
 //!
 //! A client may put the writes that it has in flight to one slot in a *chain*: their epoch is 2^61 plus the same random number of 24
 //! bits, which is not 0. After one is refused with `Overload`, `NotLeader` or `Stopping`, the rest are refused with `Overload`, so the
-//! client can send them all again in order, in a new chain. Older nodes ignore the epoch of a client's write.
+//! client can send them all again in order, in a new chain.
 //!
 //! # Bounds
 //! [`BodyLimits`] bounds the kinds that carry user data, and constants bound the rest. An oversized frame is rejected
@@ -37,7 +37,6 @@
 mod control;
 mod decode;
 mod error;
-#[doc(hidden)]
 pub mod fragments;
 mod frames;
 mod header;
@@ -54,18 +53,15 @@ use quorate_engine::message::{Envelope, Message};
 use quorate_engine::serving::REQUEST_BYTES_MAX;
 
 pub use control::Control;
-#[doc(hidden)]
-pub use decode::NUMBER_MAX;
-pub use decode::decode;
+pub use decode::{NUMBER_MAX, decode};
 pub use error::DecodeError;
 pub use frames::{FrameReader, Frames, REMAINDER_KEPT_BYTES};
 pub use header::{HEADER_BYTES, MAGIC, WIRE_VERSION};
 pub(crate) use hello::join_login;
-#[doc(hidden)]
-pub use hello::split_login;
+
 pub use hello::{
     ADDRESS_BYTES_MAX, AddressList, CLUSTER_BYTES_MAX, Hello, NODES_MAX, PASSWORD_BYTES_MAX, Reject, RejectCode, Role,
-    Welcome, push_address,
+    Welcome, push_address, split_login,
 };
 pub use peer::{encode_append_with, encode_message};
 pub use publish::{Audience, Publish};

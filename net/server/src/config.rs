@@ -16,33 +16,31 @@
 //! - I2. Loading never panics, whatever the input. Problems are returned as errors.
 //!
 //! # Bounds
-//! The file has at most [`keys::FILE_BYTES_MAX`] bytes, the peers are at most [`keys::PEERS_MAX`], and every key has
-//! its range in [`keys::KEYS`].
-
-pub mod error;
-pub mod keys;
-#[cfg(not(quorate_no_postgres))]
-mod postgres_url;
-pub mod print;
-pub mod settings;
-pub mod source;
-pub mod table_map;
-pub mod types;
-pub mod units;
-pub mod value;
+//! The file has at most 1 MiB and 63 peers, and every key has a range.
 
 pub(crate) mod auto_cpus;
 mod check;
+pub(crate) mod error;
 mod eviction;
 mod file;
-#[doc(hidden)]
-pub mod http;
+pub(crate) mod http;
 pub(crate) mod inherit;
+pub(crate) mod keys;
 mod nearest;
 mod note;
-pub(crate) mod registry;
+#[cfg(not(quorate_no_postgres))]
+mod postgres_url;
+#[doc(hidden)]
+pub mod print;
 pub(crate) mod security;
+pub(crate) mod settings;
+mod source;
 mod standalone;
+pub(crate) mod table_map;
+pub(crate) mod types;
+#[doc(hidden)]
+pub mod units;
+pub(crate) mod value;
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -50,12 +48,19 @@ use std::sync::Arc;
 
 pub use error::{ConfigError, ConfigErrors, Conflict, Origin, Problem};
 pub use keys::{Key, KeyId};
-pub use nearest::nearest;
-pub use settings::{Note, PeerSettings, Settings, SinkSettings};
-pub use types::{CpuPlan, DatabaseAddress, Door, Durability, Endpoint, Io, Poll, Secret, SinkMode};
+pub use settings::Settings;
+// For the command line.
+#[doc(hidden)]
+pub use {
+    http::is_origin,
+    keys::{CPUS_MAX, Kind, PORT_DISTANCE},
+    nearest::nearest,
+    settings::{Note, PeerSettings, SinkSettings},
+    types::{CpuPlan, DatabaseAddress, Door, Durability, Endpoint, Io, Poll, Secret, SinkMode},
+};
 
 use file::FileLayer;
-use keys::{KeyPath, PEERS_MAX};
+use keys::{KEYS, PEERS_MAX};
 use quorate_engine::cold::ColdSort as _;
 use quorate_engine::flat::FlatMap;
 use source::SourceText;
@@ -122,7 +127,7 @@ pub enum FlagTarget {
     Peer,
 }
 
-type Entries = FlatMap<KeyPath, Entry>;
+type Entries = FlatMap<KeyId, Entry>;
 
 /// The value of a key in the highest layer that sets it.
 #[derive(Clone, Debug)]
@@ -175,23 +180,26 @@ impl Config {
         }
         Err(ConfigErrors::new(errors, self.omitted, self.source.clone()))
     }
+}
 
+// For the node and the command line.
+#[doc(hidden)]
+impl Config {
     /// Returns the value of `id` and where it came from. `None` if it was wrong, or has no default and was not given.
     #[must_use]
     pub fn value(&self, id: KeyId) -> Option<(Value, Origin)> {
-        lookup(&self.entries, Key::of(id))
+        lookup(&self.entries, id)
     }
 
     /// Returns where `id` was set, or [`Origin::Default`].
     #[must_use]
     pub fn origin(&self, id: KeyId) -> Origin {
-        self.entries.get(&Key::of(id).path()).map_or(Origin::Default, |entry| entry.origin.clone())
+        self.entries.get(&id).map_or(Origin::Default, |entry| entry.origin.clone())
     }
 
     /// Makes this the configuration of a single node, if it says nothing of a cluster.
-    #[doc(hidden)]
     pub fn default_to_single_node(&mut self) {
-        let keys = [KeyId::NodeId, KeyId::Replicas].map(|id| Key::of(id).path());
+        let keys = [KeyId::NodeId, KeyId::Replicas];
         let is_single =
             self.peers.is_empty() && self.errors.is_empty() && keys.iter().all(|key| !self.entries.contains_key(key));
         if is_single && !self.joins() {
@@ -201,7 +209,6 @@ impl Config {
 
     /// Makes `limit_bytes` the default of `node.resident_max`, and lowers that of `node.memory_max`, so that the process fits into
     /// both with room for buffers and copies. `u64::MAX` stands for no limit.
-    #[doc(hidden)]
     pub fn default_to_memory_limit(&mut self, limit_bytes: u64) {
         const PROCESS_BYTES: u64 = 64 << 20;
         const MIB: u64 = 1 << 20;
@@ -210,9 +217,9 @@ impl Config {
         // Without a limit, cgroup v1 shows nearly 2^63. Under a very low one, an empty node would be short of memory.
         if limit_bytes < 1 << 46 && limit_bytes / 16 * 13 >= log + EMPTY_PROCESS_BYTES {
             let entry = Entry { value: Some(Value::Size(limit_bytes)), origin: Origin::Default };
-            self.entries.entry(registry::NODE_RESIDENT_MAX.path()).or_insert(entry);
+            self.entries.entry(KeyId::NodeResidentMax).or_insert(entry);
         }
-        let limit_bytes = match lookup(&self.entries, &registry::NODE_RESIDENT_MAX) {
+        let limit_bytes = match self.value(KeyId::NodeResidentMax) {
             Some((Value::Size(resident), _)) => resident.min(limit_bytes),
             _ => limit_bytes,
         };
@@ -221,7 +228,7 @@ impl Config {
         let fitting = (limit_bytes.saturating_sub(log + kept_messages + PROCESS_BYTES) / 4 * 3 / MIB).max(16) * MIB;
         if fitting < default {
             let entry = Entry { value: Some(Value::Size(fitting)), origin: Origin::Default };
-            self.entries.insert(Key::of(KeyId::MemoryMax).path(), entry);
+            self.entries.insert(KeyId::MemoryMax, entry);
         }
     }
 
@@ -235,7 +242,7 @@ impl Config {
 
     /// Whether the node gets its id and the cluster's settings from a member.
     fn joins(&self) -> bool {
-        self.inherited.is_some() || self.entries.contains_key(&registry::CLUSTER_JOIN.path())
+        self.inherited.is_some() || self.entries.contains_key(&KeyId::ClusterJoin)
     }
 
     fn from_layer(layer: FileLayer) -> Self {
@@ -259,7 +266,7 @@ impl Config {
                 self.replace_peers(peers.map(|peer| (origin.clone(), peer)).collect());
                 continue;
             }
-            let settable = || registry::all().filter(|key| key.section != keys::PEERS);
+            let settable = || KEYS.iter().filter(|key| key.section != keys::PEERS);
             match settable().find(|key| key.variable() == name) {
                 Some(key) => self.set(key, origin, text),
                 None => {
@@ -295,10 +302,10 @@ impl Config {
             let name = assignment.split(['=', ':', ' ']).next().unwrap_or_default();
             return self.refuse(origin, Problem::NotAnAssignment { found: cut(name) });
         };
-        match registry::find(section, name).filter(|key| key.section != keys::PEERS) {
+        match Key::find(section, name).filter(|key| key.section != keys::PEERS) {
             Some(key) => self.set(key, origin, text),
             None => {
-                let names: Vec<String> = registry::all().map(Key::full_name).collect();
+                let names: Vec<String> = KEYS.iter().map(Key::full_name).collect();
                 let found = format!("{section}.{name}");
                 let nearest = nearest(&found, names.iter().map(String::as_str)).map(str::to_owned);
                 self.refuse(origin, Problem::UnknownName { nearest });
@@ -309,9 +316,9 @@ impl Config {
     fn set(&mut self, key: &'static Key, origin: Origin, text: &str) {
         let read = key.read(&Raw::Bare(text.to_owned()));
         if let Err(problem) = &read {
-            self.refuse(origin.clone(), registry::invalid(key, problem.clone()));
+            self.refuse(origin.clone(), Problem::Value { key, problem: problem.clone() });
         }
-        self.entries.insert(key.path(), Entry { value: read.ok(), origin });
+        self.entries.insert(key.id, Entry { value: read.ok(), origin });
     }
 
     fn replace_peers(&mut self, peers: Vec<(Origin, &str)>) {
@@ -332,7 +339,7 @@ impl Config {
                 if let Err(problem) = &read {
                     self.refuse(origin.clone(), problem.clone());
                 }
-                entries.insert(key.path(), Entry { value: read.ok(), origin: origin.clone() });
+                entries.insert(key.id, Entry { value: read.ok(), origin: origin.clone() });
             }
             self.peers.push(PeerEntries { entries, origin });
         }
@@ -345,15 +352,15 @@ impl Config {
 
 impl PeerEntries {
     fn value(&self, id: KeyId) -> Option<(Value, Origin)> {
-        lookup(&self.entries, Key::of(id))
+        lookup(&self.entries, id)
     }
 }
 
 /// Returns the configured value, or else the default.
-fn lookup(entries: &Entries, key: &Key) -> Option<(Value, Origin)> {
-    match entries.get(&key.path()) {
+fn lookup(entries: &Entries, id: KeyId) -> Option<(Value, Origin)> {
+    match entries.get(&id) {
         Some(entry) => Some((entry.value.clone()?, entry.origin.clone())),
-        None => Some((key.default_value()?, Origin::Default)),
+        None => Some((Key::of(id).default_value()?, Origin::Default)),
     }
 }
 

@@ -3,20 +3,34 @@
 //! A node knows only its own replicas, and a follower's view may be stale. So every node is queried, and each group is
 //! shown as its leader reports it.
 
-#[doc(hidden)]
 pub mod happenings;
-#[doc(hidden)]
 pub mod links;
-#[doc(hidden)]
 pub mod stats;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use quorate_engine::cold::ColdSort as _;
+use quorate_engine::machine::custom::MachineReport;
 use serde::{Deserialize, Serialize};
 
-/// The reply to `NODE STATUS`, or the merged report that `quorate status --json` prints.
+/// The reply to `NODE STATUS`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct NodeStatus {
+    #[serde(flatten)]
+    pub report: Report,
+    /// Tells a native client which commands every node can decode.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub feature_version: Option<u8>,
+    pub version: String,
+    pub commit: String,
+    #[serde(default, skip_serializing_if = "MachineReport::is_empty")]
+    pub machines: MachineReport,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sink_trouble: Option<String>,
+}
+
+/// One node's view of the cluster, or the merged report that `quorate status --json` prints.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The name of the cluster.
@@ -114,10 +128,8 @@ pub const LEARNER: &str = "learner";
 /// The node responds, but is partitioned from the leaders of all its groups.
 pub const CUT_OFF: &str = "cut off";
 /// It is moving its groups to other nodes.
-#[doc(hidden)]
 pub const DRAINING: &str = "draining";
 /// It has moved all its groups to other nodes.
-#[doc(hidden)]
 pub const DRAINED: &str = "drained";
 /// How a node's note begins from the start of a drain. Its own `state` stays `up`, which older clients rely on.
 pub(crate) const DRAIN_NOTE: &str = "taken out of service by `quorate drain`";

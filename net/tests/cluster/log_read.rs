@@ -8,11 +8,12 @@ mod oracle;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::resp::plan::{Context, Parts, plan};
+use quorate::resp::plan::{Context, Parts};
 use quorate::resp::{Limits, Parser, Trust, table};
 use quorate_engine::ids::GroupId;
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::{Command, Flags, Op};
+use quorate_engine::machine::extension::Extension;
 use quorate_engine::machine::kv::{Kv, Moment};
 use quorate_engine::slots::SlotMap;
 use quorate_engine::time::LogTime;
@@ -128,9 +129,12 @@ impl Machine {
                 let args = self.parser.args(&bytes);
                 let spec = table::resolve(args).unwrap_or_else(|_| panic!("{words:?} is no client command"));
                 let context = Context { map: self.map, wall_now_ns: 0, random: 0 };
-                plan(spec, args, &context, &mut self.parts).unwrap_or_else(|error| panic!("{words:?}: {error}"));
+                spec.plan(args, &context, &mut self.parts).unwrap_or_else(|error| panic!("{words:?}: {error}"));
                 assert_eq!(self.parts.len(), 1, "{words:?} is one command");
-                let mut command = Command::check(self.parts.get(0).command).expect("parts are commands");
+                let planned = Command::check(self.parts.get(0).command).expect("parts are commands");
+                // The keys alone cannot run the wrapper of a floating-point increment.
+                let mut command =
+                    Extension::of(&planned).and_then(|wrapper| wrapper.commands().next()).unwrap_or(planned);
                 if let Some(Ttl { ttl_ns, until_ns }) = ttl {
                     let flags = Flags((command.flags.0 & !Flags::ABSOLUTE.0) | Flags::TTL.0);
                     command = Command { flags, time: *ttl_ns, number: *until_ns, ..command };

@@ -11,7 +11,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use nix::sys::signal::Signal;
-use quorate::cli::status::ask::{Asker, Reply as Answer};
+use quorate::cli::resp_client::{Asker, Reply as Answer};
 use quorate::client::Security;
 use quorate::client::blocking::Client;
 use rustls::pki_types::pem::PemObject as _;
@@ -404,13 +404,12 @@ mod upgrade {
         for id in 1..=3 {
             let node = cluster.node_mut(id);
             (node.binary, node.environment) =
-                (Some(std::env::var_os("QUORATE_RELEASED").unwrap().into()), settings(id, true));
+                (Some(std::env::var_os("QUORATE_SIXTH_RELEASE").unwrap().into()), settings(id, true));
             node.start();
             node.binary = None;
         }
         (1..=3).for_each(|id| wait_until_ready(&cluster, id));
         let refused = (tls_with_secret(&authority, 3, None, true), "wrong or missing cluster.secret");
         switch_over(&mut cluster, settings, vec![refused]);
-        wait_for_log(&cluster, 2, "cluster.secret is not checked for a node that runs an older release");
     }
 }

@@ -8,12 +8,13 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use proptest::prelude::*;
-use quorate::resp::plan::{Context, Parts, Plan, plan};
+use quorate::resp::plan::{Context, Parts, Plan};
 use quorate::resp::render::{Shape, write_many, write_one};
 use quorate::resp::{Encoder, Limits, Parsed, Parser, Protocol, Trust, table};
 use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::machine::answer::{Answer, AnswerSink};
 use quorate_engine::machine::command::{Command, Op, resolve_absolute};
+use quorate_engine::machine::extension::Extension;
 use quorate_engine::machine::kv::{Kv, Moment};
 use quorate_engine::slots::SlotMap;
 use quorate_engine::time::LogTime;
@@ -58,7 +59,7 @@ impl Store {
         };
         let context = Context { map: self.map, wall_now_ns: self.wall_now_ns(), random: self.random.u64(..) };
         let mut parts = std::mem::take(&mut self.parts);
-        match plan(spec, args, &context, &mut parts) {
+        match spec.plan(args, &context, &mut parts) {
             Err(error) => encoder.error_args(format_args!("{error}")),
             Ok(Plan::Elsewhere) => encoder.simple("ELSEWHERE"),
             Ok(plan) => {
@@ -112,6 +113,8 @@ impl Store {
         let mut bytes = command.to_vec();
         resolve_absolute(&mut bytes, i64::try_from(self.wall_now_ns()).expect("it is long before the year 2262"));
         let command = Command::check(&bytes).expect("parts of a plan are commands");
+        // The keys alone cannot run the wrapper of a floating-point increment.
+        let command = Extension::of(&command).and_then(|wrapper| wrapper.commands().next()).unwrap_or(command);
         let moment = Moment { time: LogTime(LOG_START_NS + self.elapsed_ns) };
         let group = &mut self.groups[self.map.group_of(slot).0 as usize];
         let mut due = Vec::new();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate::cli::events;
-use quorate::cli::status::ask::{AskError, Asker, Reply};
+use quorate::cli::resp_client::{AskError, Asker, Reply};
 use quorate::cli::status::ask_node;
 use quorate::client::Security;
 use quorate::local_cluster::{Member, NodeFile, Wait};
@@ -65,7 +65,6 @@ impl Nodes {
     }
 
     /// As [`Nodes::start`], with TLS on all ports. Also returns the file of the certificate authority.
-    #[doc(hidden)]
     pub fn start_with_tls(shape: Shape) -> Result<(Self, PathBuf)> {
         let nodes = Self::start_with(shape, true, &Layout::default())?;
         let ca = nodes.certificates.as_ref().expect("started with TLS").ca();

@@ -12,7 +12,7 @@ use super::words::Word;
 use super::{Parts, Plan, PlanError, Request, commit};
 use crate::database::Database;
 use crate::render::Shape;
-use crate::table::{CommandId, split_trailing_ack};
+use crate::table::split_trailing_ack;
 
 pub(crate) fn delete(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let (args, level) = split_trailing_ack(request.args);
@@ -27,14 +27,12 @@ pub(crate) fn unlink(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, P
 }
 
 /// `DELIFEQ key value`.
-#[doc(hidden)]
 pub fn delete_if_equal(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     parts.push_extension(&Condition::Equal(request.arg(2)).delete(request.key()))?;
     Ok(commit(Shape::Reply))
 }
 
 /// `DELEX key [IFEQ value | IFNE value]`.
-#[doc(hidden)]
 pub fn delete_if(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let condition = match request.args.len() {
         2 => return unlink(request, parts),
@@ -82,7 +80,7 @@ fn expire_conditions(request: &Request<'_>) -> Result<Flags, PlanError> {
 }
 
 pub(crate) fn count(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    match parts.checked_database()? {
+    match parts.database {
         Some(database) => request.one(database.count(), Shape::Sum, parts),
         None => request.every_group(Command::new(Op::Count, &[]), Shape::Sum, parts),
     }
@@ -93,7 +91,7 @@ pub(crate) fn random_key(request: &Request<'_>, parts: &mut Parts) -> Result<Pla
     let random = request.context.random;
     let slot = u16::try_from(random % u64::from(SLOT_COUNT)).expect("the remainder is below 16384");
     let number = i64::try_from(random / u64::from(SLOT_COUNT)).expect("64 bits less 14 fit 63");
-    if let Some(database) = parts.checked_database()? {
+    if let Some(database) = parts.database {
         return request.one(Command { number, ..Command::new(Op::RandomKey, database.prefix()) }, Shape::Reply, parts);
     }
     parts.push(Slot(slot), &Command { number, ..Command::new(Op::RandomKey, &[]) });
@@ -107,10 +105,10 @@ pub(crate) fn flush(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, Pl
         Some(word) if request.args.len() == 2 && matches!(word.as_bytes(), b"ASYNC" | b"SYNC") => {}
         Some(_) => return Err(PlanError::Syntax),
     }
-    let Some(current) = parts.checked_database()? else {
+    let Some(current) = parts.database else {
         return request.every_group(Command::new(Op::Flush, &[]), Shape::Done, parts);
     };
-    for database in Database::all().filter(|it| *it == current || request.row.id == Some(CommandId::Flushall)) {
+    for database in Database::all().filter(|it| *it == current || request.row.name == "flushall") {
         parts.push_extension(&database.flush())?;
     }
     Ok(commit(Shape::Done))

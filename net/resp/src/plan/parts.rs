@@ -41,9 +41,7 @@ pub struct Parts {
     /// How long application ids are remembered, if not for the default time.
     id_retention: Option<Duration>,
     /// That of a standalone connection, whose keys have their prefix already.
-    #[doc(hidden)]
     pub database: Option<Database>,
-    #[doc(hidden)]
     pub scripting: Scripting,
 }
 
@@ -57,18 +55,16 @@ pub struct Part<'a> {
 }
 
 impl Parts {
-    /// Creates parts that may hold the commands of this feature version. The default is version 1.
+    /// Creates parts that may hold the commands of this feature version.
     #[must_use]
     pub fn for_version(version: FeatureVersion) -> Self {
         Self { version, ..Self::default() }
     }
 
-    #[doc(hidden)]
     pub fn set_version(&mut self, version: FeatureVersion, is_starting: bool) {
         (self.version, self.is_starting) = (version, is_starting);
     }
 
-    #[doc(hidden)]
     pub fn set_id_retention(&mut self, retention: Duration) {
         self.id_retention = Some(retention);
     }
@@ -98,7 +94,6 @@ impl Parts {
     }
 
     /// Copies its commands and their fencing token, for a request that is submitted over several turns.
-    #[doc(hidden)]
     #[must_use]
     pub fn copy_commands(&self) -> Self {
         let Self { has_writes, fence, .. } = *self;
@@ -106,7 +101,6 @@ impl Parts {
     }
 
     /// Whether it holds nothing but commands.
-    #[doc(hidden)]
     #[inline]
     pub fn is_plain(&self) -> bool {
         self.pattern.is_empty() && self.fence.is_none() && self.request.is_empty() && self.queued.is_none()
@@ -166,22 +160,16 @@ impl Parts {
     }
 
     /// Returns the length of all commands.
-    #[doc(hidden)]
     pub fn len_bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    #[doc(hidden)]
     pub fn set_request(&mut self, id: &[u8]) {
         self.request = id.to_vec();
     }
 
     /// Attaches an id of the application's own to a write to `key`.
-    #[doc(hidden)]
     pub fn set_application_id(&mut self, key: &[u8], id: &[u8], contents: Contents) -> Result<(), PlanError> {
-        if self.version < FeatureVersion::V3 {
-            return Err(PlanError::below_version(FeatureVersion::V3, self.is_starting));
-        }
         let encoded = ApplicationId::encode(key, id, contents, self.id_retention.unwrap_or(ID_RETENTION_DEFAULT));
         self.request =
             encoded.ok_or(PlanError::Terms { fault: "an ID has 1 to 64 bytes; use a hash of a longer one" })?;
@@ -192,8 +180,7 @@ impl Parts {
         Ok(())
     }
 
-    /// Puts the name of the client's user into the planned command, if that takes one and the feature version allows.
-    #[doc(hidden)]
+    /// Puts the name of the client's user into the planned command, if that takes one.
     pub fn attribute_to_user(&mut self) {
         if let Some(bytes) =
             self.user().and_then(|user| caller::attribute(&self.only_command()?, Some(user), self.version))
@@ -204,7 +191,6 @@ impl Parts {
     }
 
     /// Returns a request id as it is logged for the client's user.
-    #[doc(hidden)]
     #[must_use]
     pub fn scope_id(&self, id: Vec<u8>) -> Vec<u8> {
         Scope::encode(&id, self.user(), self.version).unwrap_or(id)
@@ -218,14 +204,12 @@ impl Parts {
         Command::decode(&self.bytes).ok().filter(|_| self.len() == 1)
     }
 
-    /// Returns the subscribers at the planning node, if every leader can be told about the client of a script.
-    #[doc(hidden)]
+    /// Returns the subscribers at the planning node, or `None` outside a node.
     pub fn subscribers(&self) -> Option<&dyn Subscribers> {
-        self.scripting.subscribers.as_deref().filter(|_| self.version >= FeatureVersion::V4)
+        self.scripting.subscribers.as_deref()
     }
 
     /// Reserves the reply to a request with scripts for its user. `contents` name each script by its digest.
-    #[doc(hidden)]
     pub fn bind_id_to_user(&mut self, contents: Contents) {
         let name = self.user().unwrap_or_default();
         if let Some(id) = ApplicationId::decode(&self.request).filter(|_| self.subscribers().is_some()) {
@@ -233,7 +217,6 @@ impl Parts {
         }
     }
 
-    #[doc(hidden)]
     pub fn queued(&self) -> Option<&Arc<[QueuedReply]>> {
         self.queued.as_ref()
     }
@@ -242,23 +225,7 @@ impl Parts {
         self.queued = Some(replies);
     }
 
-    /// Checks that every node understands extension commands.
-    #[doc(hidden)]
-    pub fn check_extensions(&self) -> Result<(), PlanError> {
-        PlanError::check_version(self.version, self.is_starting)
-    }
-
-    /// Returns the database, for a command that covers one or runs a script in it. Older leaders know no databases.
-    #[doc(hidden)]
-    pub fn checked_database(&self) -> Result<Option<Database>, PlanError> {
-        if self.database.is_some() && self.version < FeatureVersion::V4 {
-            return Err(PlanError::below_version(FeatureVersion::V4, self.is_starting));
-        }
-        Ok(self.database)
-    }
-
     /// Appends an extension command. Planners add them only this way, so that the feature version is checked.
-    #[doc(hidden)]
     pub fn push_extension(&mut self, extension: &Encoded) -> Result<(), PlanError> {
         let command = extension.command();
         self.check_extension(&command)?;
@@ -286,28 +253,23 @@ impl Parts {
         if command.is_together() { Ok(()) } else { Err(PlanError::CrossSlot) }
     }
 
-    /// Whether every node understands a command.
-    pub(super) fn allows(&self, command: &Command<'_>) -> bool {
-        !command.needs_upgrade(self.version)
-    }
-
+    /// Checks that every node understands a command.
     #[inline]
     pub(super) fn check_allowed(&self, command: &Command<'_>) -> Result<(), PlanError> {
-        if self.allows(command) {
+        if !command.needs_upgrade(self.version) {
             Ok(())
+        } else if self.is_starting {
+            Err(PlanError::Starting)
         } else {
-            Err(PlanError::below_version(command.min_version(), self.is_starting))
+            Err(PlanError::NeedsUpgrade)
         }
     }
 
-    /// Appends a floating-point increment, in decimal arithmetic if the feature version allows.
+    /// Appends a floating-point increment, in decimal arithmetic.
     pub(super) fn push_float(&mut self, increment: &Command<'_>) {
-        if self.push_extension(&decimal::exact(increment)).is_err() {
-            self.push(slot_of(increment.key), increment);
-        }
+        self.push(slot_of(increment.key), &decimal::exact(increment).command());
     }
 
-    #[doc(hidden)]
     pub fn set_fence(&mut self, token: EntryId) {
         self.fence = Some(token);
     }

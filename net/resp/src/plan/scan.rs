@@ -14,7 +14,7 @@ use quorate_engine::slots::SlotMap;
 pub(crate) fn keys(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let filter = filter(request.arg(1), parts);
     let mut start = Vec::<u8>::new();
-    if let Some(database) = parts.checked_database()? {
+    if let Some(database) = parts.database {
         // A script or transaction lists only the keys that begin with this.
         start.extend(database.prefix().iter().chain(literal_start(request.arg(1))).take(START_BYTES_MAX));
     }
@@ -27,7 +27,7 @@ pub(crate) fn scan(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, Pla
     let options = Options::read(request, 2, Scanned::Keys)?;
     let filter = options.pattern.map_or(Filter::All, |pattern| filter(pattern, parts));
     let value = options.type_name.map_or(&b""[..], known_type);
-    if let Some(database) = parts.checked_database()? {
+    if let Some(database) = parts.database {
         let step = ScanCursor { slot: database.slot(), ..cursor }.step(options.count);
         let shape = Shape::Scan { next_group: Slot(0), filter };
         return request.one(Command { key: database.prefix(), value, ..step }, shape, parts);
@@ -43,7 +43,6 @@ pub(crate) fn hash_scan(request: &Request<'_>, parts: &mut Parts) -> Result<Plan
 
 /// One step of a scan over the value of a key.
 #[expect(missing_debug_implementations, reason = "not a public API")]
-#[doc(hidden)]
 pub struct Step {
     pub cursor: i64,
     pub count: i64,
@@ -66,7 +65,6 @@ impl Step {
 /// What a scan walks over.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[expect(missing_debug_implementations, reason = "not a public API")]
-#[doc(hidden)]
 pub enum Scanned {
     Keys,
     Fields,

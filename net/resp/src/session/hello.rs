@@ -105,7 +105,7 @@ fn authenticate(
             object: command,
             username: String::from_utf8_lossy(&username[..username.len().min(USERNAME_BYTES_KEPT)]).into_owned(),
             at_us: now_us,
-            client: session.line(now_us),
+            client: session.line(&command.to_ascii_lowercase(), now_us),
         });
         Err(WRONG_PASSWORD)
     }
@@ -183,11 +183,9 @@ impl<'a> Greeting<'a> {
 }
 
 /// The user of a connection that has named none.
-#[doc(hidden)]
 pub const DEFAULT_USER: &[u8] = b"default";
 
 /// The Redis version reported to clients. redis-py requires 7.4 for client-side caching.
-#[doc(hidden)]
 pub const REDIS_VERSION: &str = "7.4.0";
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";

@@ -172,15 +172,6 @@ pub enum Problem {
     /// Conflicting settings.
     #[error(transparent)]
     Conflict(#[from] Conflict),
-    /// An invalid value for a key that has no [`KeyId`](super::KeyId).
-    #[error("`{name}` {problem}")]
-    #[non_exhaustive]
-    NamedValue {
-        /// The key, as `section.name`.
-        name: String,
-        /// Why the value is invalid.
-        problem: ValueProblem,
-    },
 }
 
 /// A conflict between settings that are individually valid.
@@ -559,7 +550,7 @@ impl fmt::Display for ConfigErrors {
 impl std::error::Error for ConfigErrors {}
 
 /// Maximum number of errors reported: about one screenful.
-pub const ERRORS_MAX: usize = 50;
+pub(crate) const ERRORS_MAX: usize = 50;
 
 const _: () = assert!(CPUS_MAX < PORT_DISTANCE as usize, "a node and its CPUs' doors fit between two base ports");
 

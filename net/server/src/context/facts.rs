@@ -125,7 +125,6 @@ impl Facts {
             .map_err(|error| FactsError::Engine { cpus: cpu_count, error })?
             .with_node_defaults();
         let engine = if settings.has_lazy_followers() { engine } else { engine.with_lazy_followers(Duration::ZERO) };
-        let engine = if settings.is_resending() { engine } else { engine.with_resending(false) };
         let engine = if settings.has_fixed_lease() { engine.with_adaptive_lease(false) } else { engine };
         let engine = engine.with_adaptive_copy_rate(!settings.is_explicit(KeyId::CopyRate));
         let node = settings.node().id;
@@ -135,13 +134,11 @@ impl Facts {
         Ok(Self { settings, node, placement, cpu_count, fingerprint, started, engine, resolver, location, addresses })
     }
 
-    #[doc(hidden)]
     pub fn with_machines(self, machines: Machines) -> Self {
         Self { engine: self.engine.with_machines(machines), ..self }
     }
 
     /// Returns the addresses that this node announces.
-    #[doc(hidden)]
     pub fn location(&self) -> &Location {
         &self.location
     }
