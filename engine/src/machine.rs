@@ -22,6 +22,7 @@ pub mod hosted;
 pub(crate) mod idempotency;
 pub(crate) mod keys;
 pub(crate) mod leases;
+mod legacy;
 pub mod listing;
 pub mod pending;
 pub mod proposed;
