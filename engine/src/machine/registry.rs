@@ -21,7 +21,7 @@ use super::read_through::{self, PinTable};
 use super::table::{AnyTable, Changed, Divisible, Push, Totals};
 use super::watches::{self, WatchTable};
 use super::{
-    automaton, collections, custom, events, hosted, idempotency, keys, leases, listing, pending, proposed, versions,
+    automaton, collections, custom, events, idempotency, keys, leases, legacy, listing, pending, proposed, versions,
 };
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
@@ -35,7 +35,7 @@ const FAMILIES: &[Family] = &[
     Family::of_ops(&[], keys::commands::describe, Target::Keys),
     Family::of_ops(&[Op::Flush, Op::Tick], keys::commands::describe, Target::Group),
     Family::of_ops(&[Op::Propose, Op::Settle], proposed::describe, Target::Group),
-    Family::of_ops(&[Op::Hosted, Op::HostedInfo], hosted::describe, Target::Hosted),
+    Family::of_ops(&[Op::Hosted, Op::HostedInfo], legacy::describe_hosted, Target::Hosted),
     Family::of_ops(leases::OPS, leases::describe, Target::Leases),
     Family::of_ops(idempotency::OPS, idempotency::describe, Target::Requests),
     Family::of_envelopes(floor::MODULE, FeatureVersion::V4, floor::describe, Target::Requests),
@@ -148,6 +148,7 @@ pub(super) enum Target {
     Module(fn() -> Box<dyn ModuleState>),
     Leases,
     Requests,
+    /// None: the command gets [`legacy::NO_HOSTED_MACHINE`].
     Hosted,
     /// Reads of any module.
     Listing,

@@ -82,7 +82,7 @@ const VALUE_END: u8 = 8;
 const VALUE_GONE: u8 = 9;
 /// A step of the records of a slot.
 const PARTS: u8 = 10;
-/// They are current. The slot's indivisible records follow, in place of those it has.
+/// They are current.
 const PARTS_END: u8 = 11;
 /// A set, sorted set, list or stream. After [`VALUE_BEGIN`], its kind precedes the key.
 const COLLECTION: u8 = 12;
@@ -171,7 +171,7 @@ impl State {
                     if tag == RECORDS {
                         self.clear_records(slot);
                     } else {
-                        self.finish_parts(slot).ok_or(InstallError::Malformed)?;
+                        self.finish_parts().ok_or(InstallError::Malformed)?;
                     }
                     records_of = Some(slot);
                     behind

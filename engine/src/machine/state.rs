@@ -36,7 +36,7 @@ use super::command::{Change, Command, Op};
 use super::custom::{Instances, Machines, wants_positions};
 use super::extension::evaluation::logged_messages;
 use super::extension::transaction;
-use super::hosted::{Hosted, Maker};
+use super::hosted::Maker;
 use super::idempotency::source::{self, Turn};
 use super::idempotency::{Attempt, Requests, floor, request};
 use super::keys::coverage::Coverage;
@@ -48,6 +48,7 @@ use super::keys::strings;
 use super::leases::lease::{self, At, LeaseNews};
 use super::leases::renewals::Renewals;
 use super::leases::{Leases, staged};
+use super::legacy::NO_HOSTED_MACHINE;
 use super::listing;
 use super::module::{Context, Effect, Notice};
 use super::proposed::{self, ACCEPTED, Proposed};
@@ -68,7 +69,7 @@ pub(crate) use access::{SweepTime, key_end};
 pub(crate) use pins::Preview;
 
 /// The number of tables beside the keys.
-const TABLES: usize = 7;
+const TABLES: usize = 6;
 const SCRATCH_BYTES_MAX: usize = 64 << 10;
 
 const STAGED_TRANSACTION: &str = "ERR transactions are not supported under a PREFIX lease; send the writes without \
@@ -90,7 +91,6 @@ pub struct State {
     requests: Requests,
     proposed: LazyBox<Table<Proposed>>,
     modules: Modules,
-    hosted: Hosted,
     /// So many tables the present pass of the scrub has gone through.
     scrubbed: usize,
     /// Where other threads read the keys, if any do.
@@ -129,7 +129,6 @@ impl State {
             requests: Requests::default(),
             proposed: LazyBox::default(),
             modules: Modules::default(),
-            hosted: Hosted::default(),
             scrubbed: 0,
             lines: None,
             news: LazyBox::default(),
@@ -145,9 +144,14 @@ impl State {
 
     /// Adds the application's state machines.
     #[must_use]
-    pub(crate) fn hosting(mut self, Application { maker, machines }: Application<'_>) -> Self {
-        machines.inspect(|machines| self.modules.set_machines(machines));
-        Self { hosted: Hosted::new(maker), ..self }
+    pub(crate) fn with_machines(mut self, machines: &Machines) -> Self {
+        self.modules.set_machines(machines);
+        self
+    }
+
+    #[must_use]
+    pub(crate) fn hosting(self, application: Application<'_>) -> Self {
+        application.machines.into_iter().fold(self, Self::with_machines)
     }
 
     // ---- queries ----
@@ -157,7 +161,7 @@ impl State {
     pub fn digest(&self) -> u64 {
         let Self { kv, leases: Leases { table, staged, .. }, requests: Requests { answered, sources }, .. } = self;
         let records = [table.digest(), staged.digest(), self.proposed.digest(), sources.digest(), answered.digest()];
-        let others = [kv.digest(), self.modules.totals().digest, self.hosted.digest()];
+        let others = [kv.digest(), self.modules.totals().digest];
         records.into_iter().chain(others).fold(0, u64::wrapping_add)
     }
 
@@ -491,7 +495,7 @@ impl State {
         }
         // `Kv` refuses a read in the log.
         let target = if command.op.is_write() { family_of(command).target } else { Target::Keys };
-        let has_records = matches!(target, Target::Module(_) | Target::Leases | Target::Hosted);
+        let has_records = matches!(target, Target::Module(_) | Target::Leases);
         let records_before = has_records.then(|| watches::records_digest(self));
         match target {
             Target::Keys | Target::Listing => {
@@ -526,7 +530,7 @@ impl State {
                 }
             }
             Target::Requests => self.requests.apply(at, command, answer),
-            Target::Hosted => self.hosted.apply(at, command, answer),
+            Target::Hosted => answer.error(NO_HOSTED_MACHINE),
             Target::Group => self.execute_in_group(at, command, answer),
         }
         if let Some(before) = records_before {
@@ -591,7 +595,6 @@ impl State {
 
     /// Answers a read from the applied state.
     pub fn read(&self, time: LogTime, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        let slot = || slot_of(command.key);
         // `Kv` refuses a write.
         match if command.op.is_write() { Target::Keys } else { family_of(command).target } {
             Target::Keys | Target::Group => self.kv.read(self.key_clock.moment(time), command, answer),
@@ -601,8 +604,10 @@ impl State {
             Target::Module(_) => self.modules.of(command).expect("its family has one").read(time, command, answer),
             Target::Listing => listing::read(&self.modules, self.slots(), command, answer),
             Target::Leases => self.leases.read(time, command, answer),
-            Target::Requests => request::read(&self.requests.answered, slot(), time, command.value, answer),
-            Target::Hosted => self.hosted.ask(slot(), command.value, answer),
+            Target::Requests => {
+                request::read(&self.requests.answered, slot_of(command.key), time, command.value, answer)
+            }
+            Target::Hosted => answer.error(NO_HOSTED_MACHINE),
         }
     }
 
@@ -661,13 +666,13 @@ impl State {
 
     /// Returns what stands beside the keys.
     fn tables(&self) -> [&dyn AnyTable; TABLES] {
-        let Self { leases, requests: Requests { answered, sources }, modules, hosted, proposed, .. } = self;
-        [&leases.table, &leases.staged, answered, modules, hosted, proposed, sources]
+        let Self { leases, requests: Requests { answered, sources }, modules, proposed, .. } = self;
+        [&leases.table, &leases.staged, answered, modules, proposed, sources]
     }
 
     fn tables_mut(&mut self) -> [&mut dyn AnyTable; TABLES] {
-        let Self { leases, requests: Requests { answered, sources }, modules, hosted, proposed, .. } = self;
-        [&mut leases.table, &mut leases.staged, answered, modules, hosted, proposed, sources]
+        let Self { leases, requests: Requests { answered, sources }, modules, proposed, .. } = self;
+        [&mut leases.table, &mut leases.staged, answered, modules, proposed, sources]
     }
 
     /// Whether a slot holds more than keys.
@@ -773,8 +778,8 @@ impl State {
 
 impl Hash for State {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Self { kv, leases, requests, proposed, modules, hosted, .. } = self;
-        (&**kv, leases, requests, proposed, modules, hosted.digest()).hash(state);
+        let Self { kv, leases, requests, proposed, modules, .. } = self;
+        (&**kv, leases, requests, proposed, modules).hash(state);
         self.key_clock.hash(state);
     }
 }

@@ -10,135 +10,134 @@ use rkyv::{Archive, Portable, Serialize};
 #[repr(u8)]
 pub enum Op {
     /// Sets `key` to `value`; see the flags.
-    Set,
+    Set = 0,
     /// Sets several keys of one slot; items are key, value, key, value.
-    SetMany,
+    SetMany = 1,
     /// Overwrites part of a string from offset `number`.
-    SetRange,
+    SetRange = 2,
     /// Appends `value` to a string, unless that makes it longer than `number` bytes, which the leader puts there.
-    Append,
+    Append = 3,
     /// Adds `number` to an integer.
-    Increment,
+    Increment = 4,
     /// Adds the decimal text `value` to a number.
-    IncrementFloat,
+    IncrementFloat = 5,
     /// Returns and deletes a string.
-    GetDelete,
+    GetDelete = 6,
     /// Returns a string and sets or clears its expiry.
-    GetExpire,
+    GetExpire = 7,
     /// Deletes the keys given as items.
-    Delete,
+    Delete = 8,
     /// Sets the expiry of `key`.
-    Expire,
+    Expire = 9,
     /// Clears the expiry of `key`.
-    Persist,
+    Persist = 10,
     /// Sets hash fields; items are field, value, field, value.
-    HashSet,
+    HashSet = 11,
     /// Deletes the hash fields given as items.
-    HashDelete,
+    HashDelete = 12,
     /// Adds `number` to the hash field `value`.
-    HashIncrement,
+    HashIncrement = 13,
     /// Adds to a hash field; items are field, decimal text.
-    HashIncrementFloat,
+    HashIncrementFloat = 14,
     /// Deletes every key of the group.
-    Flush,
+    Flush = 15,
     /// Deletes `key` because its deadline, logged time `time`, has come; appended by the leader only.
-    Expired,
+    Expired = 16,
     /// Returns a string.
-    Get,
+    Get = 17,
     /// Returns the strings of the keys given as items.
-    GetMany,
+    GetMany = 18,
     /// Counts which of the keys given as items exist, with repetition.
-    Exists,
+    Exists = 19,
     /// Returns the length of a string.
-    Length,
+    Length = 20,
     /// Returns the bytes `number ..= time` of a string; negative positions count from its end.
-    GetRange,
+    GetRange = 21,
     /// Returns the time to live in nanoseconds; -1 without one, -2 without the key.
-    TimeToLive,
+    TimeToLive = 22,
     /// Returns the type of `key` as text.
-    Type,
+    Type = 23,
     /// Returns the hash field `value`.
-    HashGet,
+    HashGet = 24,
     /// Returns the hash fields given as items.
-    HashGetMany,
+    HashGetMany = 25,
     /// Returns all fields and values.
-    HashGetAll,
+    HashGetAll = 26,
     /// Returns all fields.
-    HashFields,
+    HashFields = 27,
     /// Returns all values.
-    HashValues,
+    HashValues = 28,
     /// Counts the fields.
-    HashLength,
+    HashLength = 29,
     /// Whether the hash has field `value`.
-    HashExists,
+    HashExists = 30,
     /// Returns the length of the hash field `value`.
-    HashFieldLength,
+    HashFieldLength = 31,
     /// Walks the fields of a hash from cursor `number`, about `time` a step.
-    HashScan,
+    HashScan = 32,
     /// Walks the keys of the group, from one slot on (the low 16 bits of `time`; the rest is the count wanted) and from
     /// cursor `number` within it; `value` names a type, or is empty for all.
-    Scan,
+    Scan = 33,
     /// Returns all keys of the group.
-    Keys,
+    Keys = 34,
     /// Counts the keys of the group.
-    Count,
+    Count = 35,
     /// Returns some key of the group, chosen by `number`.
-    RandomKey,
+    RandomKey = 36,
     /// Returns how many followers hold the entry at index `time`, once `number` of them do.
-    WaitAcks,
+    WaitAcks = 37,
     /// Returns the time to live and the Unix deadline that the writer stated (or 0), both in nanoseconds. For a key
     /// without an expiry, answers like [`Op::TimeToLive`].
-    ExpireTime,
+    ExpireTime = 38,
     /// Executes the command in `value` with a fencing token or request id; see
     /// [`Carried`](crate::machine::carried::Carried).
-    Carry,
+    Carry = 39,
     /// Changes the lease of `key`. The flags are a [`LeaseVerb`](crate::machine::leases::lease::LeaseVerb).
-    Lease,
+    Lease = 40,
     /// Renews all leases of the group that the holder `value` has.
-    LeaseRenew,
+    LeaseRenew = 41,
     /// Prevents the request with id `value` from executing, unless it already has. Its keys are in the slot of `key`.
-    RequestClose,
+    RequestClose = 42,
     /// Forgets answers of requests, in the order in which they are due, through that of the request `value` at logged time `time`;
     /// appended by the leader only.
-    RequestForget,
+    RequestForget = 43,
     /// Changes a pending request under `key`. The flags are a [`PendingVerb`](crate::machine::pending::PendingVerb).
-    Pending,
+    Pending = 44,
     /// Returns the holder and remaining time of the lease of `key`.
-    LeaseInfo,
+    LeaseInfo = 45,
     /// Returns the group's active leases.
-    LeaseList,
+    LeaseList = 46,
     /// Returns what became of the request with the id `value`, whose keys are in the slot of `key`.
-    RequestInfo,
+    RequestInfo = 47,
     /// Returns its own entry's log time in milliseconds and its index, which identify a request session in the slot of
     /// `key`. An unlogged clock reading would not do, because the next leader's clock may be behind it.
-    SessionTime,
+    SessionTime = 48,
     /// Returns the status of pending request `value` under `key`. The flags are a
     /// [`PendingQuestion`](crate::machine::pending::PendingQuestion).
-    PendingInfo,
+    PendingInfo = 49,
     /// Returns the business requests of the group.
-    PendingList,
+    PendingList = 50,
     /// Changes the state machine `key`. The flags are a [`MachineVerb`](crate::machine::automaton::MachineVerb).
-    Machine,
+    Machine = 51,
     /// Returns in which state the machine `key` is; with flags 1, what it did from the entry at index `number` on.
-    MachineInfo,
+    MachineInfo = 52,
     /// A no-op that logs the current time for the next leader; appended by the leader only.
-    Tick,
-    /// Applies the input `value` under `key` to the application's state machine; see
-    /// [`hosted`](crate::machine::hosted).
-    Hosted,
-    /// Runs the query `value` on the application's state machine, for the slot of `key`.
-    HostedInfo,
+    Tick = 53,
+    /// An input for a kind of state machine that no node runs. Logs may hold it, and it is answered with an error.
+    Hosted = 54,
+    /// A query for such a machine, which gets the same error.
+    HostedInfo = 55,
     /// Keeps the write in `value`, whose keys are in the slot of `key`, until it is settled; appended by the leader only: see
     /// [`proposed`](crate::machine::proposed).
-    Propose,
+    Propose = 56,
     /// Settles the write that was proposed by entry (`number`, `time`): see [`ACCEPTED`](crate::machine::proposed::ACCEPTED). Appended by the leader
     /// only.
-    Settle,
+    Settle = 57,
     /// Returns the string or hash under `key` from the receiving replica, which may lag behind the leader.
-    Held,
+    Held = 58,
     /// Returns what the entries behind the one at index `number` may have changed, as [`touched`](crate::group::cache::touched) writes it. If there is
     /// none yet, the host of the leader may have it wait for one, for `time` nanoseconds.
-    Touched,
+    Touched = 59,
 }
 
 impl Op {

@@ -18,7 +18,7 @@ use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Op};
 use crate::machine::extension::Encoded;
 use crate::machine::snapshot::SnapshotSender;
-use crate::machine::state::{Application, State};
+use crate::machine::state::State;
 
 const KEY: &[u8] = b"k";
 const SECOND_NS: u64 = 1_000_000_000;
@@ -98,7 +98,7 @@ fn text_of(answer: &[u8]) -> String {
 impl Replica {
     fn new(machines: &Machines) -> Self {
         let slots = SlotMap::new(1).unwrap().slots_of(GroupId(0));
-        let state = State::new(slots).hosting(Application { maker: None, machines: Some(machines) });
+        let state = State::new(slots).with_machines(machines);
         Self { state, index: 0, time: LogTime(0) }
     }
 
@@ -157,9 +157,8 @@ impl Replica {
 
     /// Takes a snapshot in chunks so small that the instance is a part of a pre-copy.
     fn copy(&mut self, machines: &Machines) -> Self {
-        let application = Application { maker: None, machines: Some(machines) };
         let (mut state, mut sender) =
-            (State::uncovered(self.state.slots()).hosting(application), SnapshotSender::start());
+            (State::uncovered(self.state.slots()).with_machines(machines), SnapshotSender::start());
         while !state.is_whole() {
             let mut chunk = Vec::new();
             let taken = sender.take(&mut self.state, (64, FeatureVersion::V3), &mut chunk).unwrap();

@@ -10,7 +10,7 @@ use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::custom::{Context, Machine, Machines, RestoreError};
-use crate::machine::state::{Application, State};
+use crate::machine::state::State;
 
 /// Counts the timers that have fired. The input `arm` sets 1,100 of them, due in one second.
 struct Alarms(u64);
@@ -95,7 +95,7 @@ impl<'a> Case<'a> {
 
     fn run(&self) -> Outcome {
         let (slots, machines) = (SlotMap::new(1).unwrap().slots_of(GroupId(0)), Machines::default().with::<Alarms>());
-        let mut state = State::new(slots).hosting(Application { maker: None, machines: Some(&machines) });
+        let mut state = State::new(slots).with_machines(&machines);
         let mut replies = Vec::new();
         for (index, (time, bytes)) in (1..).zip(&self.steps) {
             let (command, mut reply) = (Command::check(bytes).expect(self.name), Vec::new());

@@ -131,7 +131,6 @@ impl SnapshotSender {
         }
         if self.records.is_some() {
             chunk.push_slot(PARTS_END, slot);
-            state.take_indivisible_records(slot, &mut |kind, name, bytes| chunk.push_record(kind, name, bytes))?;
             self.records.take_if(|_| is_end);
         } else {
             chunk.push_slot(RECORDS, slot);

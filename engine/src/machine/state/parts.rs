@@ -5,10 +5,10 @@ use crate::base::ids::Slot;
 use crate::machine::custom::Instances;
 use crate::machine::idempotency::Requests;
 use crate::machine::keys::precopy::{Precopy, Step};
-use crate::machine::table::{AnyTable as _, Changed, Divisible, Part, Push};
+use crate::machine::table::{Divisible, Part};
 
 impl State {
-    /// Iterates over all tables but that of the host's machine, which gives out a slot only as a whole.
+    /// Iterates over all tables.
     pub(in crate::machine) fn divisible_tables(&self) -> impl Iterator<Item = &dyn Divisible> {
         let own: [&dyn Divisible; DIVISIBLE] = [
             &*self.leases.table,
@@ -33,10 +33,6 @@ impl State {
         })
     }
 
-    pub(in crate::machine) fn take_indivisible_records(&self, slot: Slot, push: &mut Push<'_>) -> Result<(), Changed> {
-        self.hosted.take(slot, push)
-    }
-
     pub(in crate::machine) fn track_records(&mut self, slot: Slot, copy: &Precopy<Part>) {
         self.edit_divisible_tables(|tables| tables.iter_mut().for_each(|table| table.track(slot, copy)));
     }
@@ -56,12 +52,11 @@ impl State {
         installed
     }
 
-    /// Puts the installed parts to use, and makes room for the indivisible records.
-    pub(in crate::machine) fn finish_parts(&mut self, slot: Slot) -> Option<()> {
-        self.hosted.clear(slot);
+    /// Puts the installed parts to use.
+    pub(in crate::machine) fn finish_parts(&mut self) -> Option<()> {
         self.edit_divisible_tables(|tables| tables.iter_mut().try_for_each(|table| table.finish_parts()))
     }
 }
 
-/// All but the modules and the host's machine.
-const DIVISIBLE: usize = super::TABLES - 2;
+/// All tables but those of the modules.
+const DIVISIBLE: usize = super::TABLES - 1;

@@ -86,7 +86,7 @@ impl WatchedKeys {
 /// Returns the digest of all records that have names.
 #[inline]
 pub(super) fn records_digest(state: &State) -> u64 {
-    state.modules.totals().digest.wrapping_add(state.leases.table.digest()).wrapping_add(state.hosted.digest())
+    state.modules.totals().digest.wrapping_add(state.leases.table.digest())
 }
 
 /// Ends the watches of the records that a write has changed. `before` is their [digest](records_digest) before it.

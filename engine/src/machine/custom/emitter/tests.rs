@@ -6,7 +6,7 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::custom::{Call, Context, EVENT_BYTES_MAX, Machine, Machines, OutputStream, RestoreError};
 use crate::machine::extension::revise_collections;
 use crate::machine::snapshot::SnapshotSender;
-use crate::machine::state::{Application, State};
+use crate::machine::state::State;
 
 const KEY: &[u8] = b"{k}";
 const STREAM: &[u8] = b"{k}:out";
@@ -55,7 +55,7 @@ impl<const SKEW: u8> Machine for Echo<SKEW> {
 
 fn replica<const SKEW: u8>(new: fn(SlotRange) -> State) -> State {
     let (slot, machines) = (slot_of(KEY), Machines::default().with::<Echo<SKEW>>());
-    new(SlotRange { first: slot, last: slot }).hosting(Application { maker: None, machines: Some(&machines) })
+    new(SlotRange { first: slot, last: slot }).with_machines(&machines)
 }
 
 fn apply(state: &mut State, entry: &[u8]) -> String {

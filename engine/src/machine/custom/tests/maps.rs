@@ -107,7 +107,7 @@ fn stores() -> Machines {
 /// It has one slot, so that checking it after each entry is quick.
 fn empty() -> Replica {
     let (slots, machines) = (SlotRange { first: slot_of(KEY), last: slot_of(KEY) }, stores());
-    let state = State::new(slots).hosting(Application { maker: None, machines: Some(&machines) });
+    let state = State::new(slots).with_machines(&machines);
     Replica { state, index: 0, time: LogTime(0) }
 }
 
@@ -140,7 +140,7 @@ fn copy_while(
     machines: &Machines,
     mut between: impl FnMut() -> Vec<Vec<u8>>,
 ) -> (Replica, usize) {
-    let state = State::uncovered(source.state.slots()).hosting(Application { maker: None, machines: Some(machines) });
+    let state = State::uncovered(source.state.slots()).with_machines(machines);
     let (mut copy, mut sender, mut longest) = (Replica { state, ..*source }, SnapshotSender::start(), 0);
     for _ in 0..10_000 {
         let mut chunk = Vec::new();

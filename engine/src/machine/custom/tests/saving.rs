@@ -46,8 +46,7 @@ impl<const STOPS: bool> Machine for Padded<STOPS> {
 fn a_copy_ends_although_large_instances_of_one_slot_change_before_every_chunk() {
     let machines = Machines::default().with::<Padded<false>>();
     let (mut original, mut sender) = (Replica::new(&machines), SnapshotSender::start());
-    let application = Application { maker: None, machines: Some(&machines) };
-    let mut copy = Replica { state: State::uncovered(original.state.slots()).hosting(application), ..original };
+    let mut copy = Replica { state: State::uncovered(original.state.slots()).with_machines(&machines), ..original };
     let keys: Vec<String> = (0..8).map(|number| format!("{{k}}{number}")).collect();
     let call = |replica: &mut Replica, key: &String| {
         replica.apply(&Command { time: 1, ..Call::new(key.as_bytes(), "text", b"").encode().command() });
