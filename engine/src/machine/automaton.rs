@@ -55,11 +55,11 @@ pub enum MachineVerb {
     Delete,
 }
 
-/// The flags of a [`MachineVerb::Apply`] whose event happened at the command's `time`. Needs feature version 3.
+/// The flags of a [`MachineVerb::Apply`] whose event happened at the command's `time`.
 const APPLY_STAMPED: Flags = Flags(3);
 
 /// Gives a [`MachineVerb::Apply`] the Unix time at which a node received it. Unlike [`Occurrence::at_ns`], that time may differ
-/// between the retries of one request. Needs feature version 3.
+/// between the retries of one request.
 #[must_use]
 pub fn stamped(apply: Command<'_>, received_ns: i64) -> Command<'_> {
     Command { flags: APPLY_STAMPED, time: received_ns, ..apply }

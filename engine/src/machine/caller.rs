@@ -1,7 +1,7 @@
 //! The authenticated user of a write whose effect may depend on it: a call to a machine, or a party's response in the waiting list.
 //!
-//! The node that has authenticated a client writes the user's name into the command, so that it is forwarded and logged with it. Such
-//! a command needs feature version 5. Those of `default` and of an embedding process name no user. From feature version 7, the
+//! The node that has authenticated a client writes the user's name into the command, so that it is forwarded and logged with it. The
+//! commands of `default` and of an embedding process name no user. From feature version 7, the
 //! node also puts every request id into the [scope](super::scope) of its user, and marks who submits or cancels in the waiting list.
 //!
 //! # Invariants
@@ -52,7 +52,7 @@ pub fn attribute(command: &Command<'_>, user: Option<&str>, version: FeatureVers
     } else if let Some(number) = pending::sender_mark(command, user, version) {
         Some(encode(&Command { number, ..*command }))
     } else {
-        let value = value_for(command, Some(user.filter(|_| version >= FeatureVersion::V5)?))?;
+        let value = value_for(command, Some(user?))?;
         let time = if command.op == Op::Pending { pending::response_mark(version) } else { command.time };
         Some(encode(&Command { value: &value, time, ..*command }))
     }
@@ -74,7 +74,7 @@ fn attribute_carried(command: &Command<'_>, user: Option<&str>, version: Feature
     Some(encode_envelope(carried, Position::of(command), write.as_deref().unwrap_or(command.value)))
 }
 
-/// Returns the request digest that a write would have had below feature version 5, if it names a user.
+/// Returns the request digest that a write has without its user, if it names one. Stored replies may have such a digest.
 pub(super) fn digest_without_user(write: &Command<'_>) -> Option<u64> {
     let value = user_of(write).and_then(|_| value_for(write, None))?;
     Some(Command { value: &value, ..*write }.request_digest())
@@ -111,13 +111,13 @@ mod tests {
     }
 
     #[test]
-    fn a_write_with_a_user_needs_version_5_and_is_still_a_retry_of_one_without() {
+    fn a_write_with_a_user_is_still_a_retry_of_one_without() {
         for sent in [confirmation(b""), encode(&Call::new(b"k", "book", b"buy 1").encode().command())] {
             let sent = Command::check(&sent).unwrap();
             let logged = attribute(&sent, Some("ann"), FeatureVersion::V6).unwrap();
             let logged = Command::check(&logged).unwrap();
             assert_eq!([user_of(&sent), user_of(&logged)], [None, Some("ann")]);
-            assert_eq!([sent, logged].map(|it| it.needs_upgrade(FeatureVersion::V4)), [false, true]);
+            assert!(!logged.needs_upgrade(FeatureVersion::V6));
             assert_eq!(Call::arguments_of(&logged), Call::arguments_of(&sent));
             assert_ne!(logged.request_digest(), sent.request_digest());
             assert_eq!(digest_without_user(&logged), Some(sent.request_digest()));
@@ -180,12 +180,12 @@ mod tests {
     }
 
     #[test]
-    fn authenticated_terms_need_version_5() {
+    fn authenticated_terms_decode_like_plain_ones() {
         let terms =
             Terms { id: b"1", payload: b"", need: 1, keep: 1, parties: b"", must: b"", matching: b"", fields: b"" };
         let mut value = Vec::new();
         terms.encode_authenticated(&mut value);
         assert_eq!(Terms::read(&value), Some(terms));
-        assert_eq!(Command { value: &value, ..Command::new(Op::Pending, b"k") }.min_version(), FeatureVersion::V5);
+        assert!(Terms::is_authenticated(&value));
     }
 }

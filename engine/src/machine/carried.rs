@@ -7,7 +7,7 @@
 //!  Carry { flags: what there is, number, time: the token, key: the id, value: [ command ] }
 //! ```
 //!
-//! From feature version 6, a [position](super::order) may precede the id in the key.
+//! A [position](super::order) may precede the id in the key.
 
 use super::command::{Command, Flags, Op};
 use super::order::POSITION_BYTES;

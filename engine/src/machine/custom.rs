@@ -1,4 +1,4 @@
-//! The application's own state machines, with one replicated instance per key. Needs feature version 3.
+//! The application's own state machines, with one replicated instance per key.
 //!
 //! Implement [`Machine`], add it to the [`Machines`] of every node, and send it [`Call`]s. The first call to a key creates
 //! its instance. Instances move with their slot and are part of snapshots, the write-ahead log and backups.
@@ -46,7 +46,7 @@
 //! # Faults
 //! A replica has a *fault* when the machine panics, outgrows its limit, or cannot be restored. It then stops running that
 //! instance. After a fault or a failed audit the members vote: a minority is repaired, or else the instance is *frozen* on all
-//! replicas. Below feature version 5 it is always frozen.
+//! replicas.
 //!
 //! An audit is two entries. At the first, every replica digests its snapshot, maps, timers and past replies. The second carries
 //! the leader's digest.
@@ -75,7 +75,7 @@ use core::ops::RangeInclusive;
 pub use catalog::{ActiveVersions, Machines};
 pub(crate) use command::{BLOCKED, Versioned, is_answered_by_machine, is_delete, is_resume, mark_due, wants_positions};
 pub use command::{Call, InvalidId, Maintenance};
-pub(super) use command::{MODULE, describe, has_revision, is_supervision, takes_version};
+pub(super) use command::{MODULE, describe, is_supervision, takes_version};
 pub use context::Context;
 pub(crate) use emitter::{EmitScope, Emitter, Obstacle, is_emit, may_add_events};
 pub(crate) use instance::{OVERHEAD_BYTES, TimerBacklog};
@@ -138,7 +138,7 @@ pub trait Machine: Send + Sync + Sized + 'static {
     /// Its [maps](Machine::maps) are empty meanwhile, because the node copies their items itself.
     fn snapshot(&self, version: u32, out: &mut Vec<u8>);
 
-    /// Lists up to 64 [`Map`]s of the state, as in `&[|book| &mut book.orders, |book| &mut book.bids]`. Needs feature version 6.
+    /// Lists up to 64 [`Map`]s of the state, as in `&[|book| &mut book.orders, |book| &mut book.bids]`.
     ///
     /// The node copies, restores, audits and frees them in slices, so their size causes no pause and is limited only by
     /// [`Machine::bytes_max`]. They are empty in [`Machine::snapshot`] and [`Machine::restore`], so an index must be a map too.
@@ -172,7 +172,7 @@ pub trait Machine: Send + Sync + Sized + 'static {
         256 + input.len()
     }
 
-    /// Declares up to 16 streams for [`Context::append`], in the slot of the instance's `key`. Needs feature version 5.
+    /// Declares up to 16 streams for [`Context::append`], in the slot of the instance's `key`.
     ///
     /// An input is refused if one of them is in another slot or holds another type. Changing them needs a new version.
     fn output_streams(_version: u32, _key: &[u8]) -> Vec<OutputStream> {

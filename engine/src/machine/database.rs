@@ -2,7 +2,7 @@
 //!
 //! Key `k` of database `n` is stored as `{dbn}k`, so a database lies in one slot. Other keys may share that slot.
 //!
-//! From feature version 4, an [`Op::Count`], [`Op::Scan`] or [`Op::RandomKey`] whose key is the prefix of a database reads only
+//! An [`Op::Count`], [`Op::Scan`] or [`Op::RandomKey`] whose key is the prefix of a database reads only
 //! that database, and answers with full names. Its flush is an [extension](super::extension) on that key.
 //!
 //! A script or transaction may contain these commands. The leader then evaluates it: a replica that installs a snapshot has only
@@ -95,8 +95,7 @@ impl Database {
         Command::new(Op::Count, self.prefix())
     }
 
-    /// Returns the reads of how many keys it has, how many of them expire, and their mean time to live in milliseconds. The last two
-    /// need feature version 5.
+    /// Returns the reads of how many keys it has, how many of them expire, and their mean time to live in milliseconds.
     #[must_use]
     pub fn figures(self) -> [Command<'static>; 3] {
         [0, EXPIRING, MEAN_TTL_MS].map(|number| Command { number, ..self.count() })
@@ -158,7 +157,6 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::base::feature::FeatureVersion;
     use crate::machine::command::Change;
     use crate::machine::extension::transaction::Transaction;
 
@@ -176,18 +174,18 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_changes_its_slot_at_once_from_feature_version_4() {
+    fn a_flush_changes_its_slot_at_once() {
         let (encoded, mut changes) = (Database(3).flush(), Vec::new());
         let flush = encoded.command();
         flush.changes(|change| changes.push(change));
         assert!(matches!(changes[..], [Change::Slot]));
-        assert_eq!((flush.validate(), flush.min_version()), (Ok(()), FeatureVersion::V4));
+        assert_eq!(flush.validate(), Ok(()));
         assert!(flush.op.is_write() && !flush.is_deferrable() && !Transaction::accepts(&flush));
         assert!(Command { key: b"{db3}k", ..flush }.validate().is_err());
     }
 
     #[test]
-    fn a_transaction_on_a_whole_database_is_evaluated_from_feature_version_4() {
+    fn a_transaction_on_a_whole_database_is_evaluated() {
         let around = |command: Command<'_>| {
             let mut transaction = Transaction::default();
             transaction.push(&command);
@@ -197,7 +195,7 @@ mod tests {
         for command in [flush.command(), Database(3).count(), Command::new(Op::Keys, b"{db3}k")] {
             let built = around(command);
             let transaction = built.command();
-            assert_eq!((transaction.validate(), transaction.min_version()), (Ok(()), FeatureVersion::V4));
+            assert_eq!(transaction.validate(), Ok(()));
             assert!(transaction.is_evaluated() && transaction.lies_in(Database(3).slot()));
         }
         assert!(around(Command::new(Op::Count, b"")).command().validate().is_err());

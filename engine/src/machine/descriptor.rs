@@ -12,7 +12,6 @@ use std::borrow::Cow;
 use super::answer::AnswerSink;
 use super::command::{Command, items};
 use super::keys::kv::{Kv, Moment};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 
 pub use layout::Layout;
@@ -39,8 +38,8 @@ pub struct Descriptor {
     pub(crate) has_listed_arguments: bool,
     pub(super) fencing: Fencing,
     pub(super) record_change: RecordChange,
-    /// The feature version that added it, if that is later than its family's.
-    pub(super) since: FeatureVersion,
+    /// Whether a cluster refuses it until the upgrade to feature version 7 is finalized.
+    pub(super) needs_upgrade: bool,
     /// The arguments are one or more groups of this many items; 0 if they are no list.
     pub(crate) group_len: usize,
     /// Checks untrusted arguments, and which commands are nested. It must bound their depth, as they are validated next.
@@ -61,7 +60,7 @@ pub struct Descriptor {
     pub(super) blocks: bool,
     /// Whether a transaction may contain it.
     pub(super) is_transactional: bool,
-    /// Whether feature version 3 has [revised](super::extension) its rules.
+    /// Whether a leader marks it as [revised](super::legacy).
     pub(super) has_revision: bool,
     /// Whether the leader's host puts its wall clock into `Command::time`, unless that is set.
     pub(super) needs_wall_clock: bool,
@@ -86,7 +85,7 @@ impl Descriptor {
             has_listed_arguments: false,
             fencing: Fencing::Exempt,
             record_change: RecordChange::Never,
-            since: FeatureVersion::V1,
+            needs_upgrade: false,
             group_len: match keys {
                 Keys::Items => 1,
                 Keys::Pairs => 2,

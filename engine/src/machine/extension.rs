@@ -1,4 +1,4 @@
-//! The extension envelope: the encoding of every command that needs feature version 2 or later.
+//! The extension envelope: the encoding of every command that has no [`Op`] of its own.
 //!
 //! [`Op`] is closed, so a new command is an [`Op::Machine`] (a write) or an [`Op::MachineInfo`] (a read) with a
 //! reserved flags value. [`Op::is_write`] therefore classifies it correctly.
@@ -15,7 +15,7 @@
 //! The module id names a family in `machine::registry`, which describes each subcommand. An envelope is a *leaf* that
 //! accesses values itself, a *wrapper* that adds a rule to nested commands, or a command on its family's own records.
 //!
-//! Replicas always decode and apply an envelope. A host must not submit one below its [`Command::min_version`].
+//! Replicas always decode and apply an envelope. A host must not submit one that [needs an upgrade](Command::needs_upgrade).
 //!
 //! Applying an existing entry never changes. Where the next feature version corrects the rules of a command, the leader marks its
 //! entry as *revised*. Clients need not know, and a retry that spans the upgrade is still the same request. Likewise, from
@@ -50,11 +50,11 @@ use crate::base::feature::FeatureVersion;
 
 /// The bit of `number` that selects the corrected rules: those of feature version 4 for collections, of 5 for instances,
 /// and otherwise of 3.
-const REVISED: i64 = 1 << 16;
+pub(super) const REVISED: i64 = 1 << 16;
 /// The bit of `number` that lifts the size limit of a collection.
-const UNLIMITED: i64 = 1 << 17;
+pub(super) const UNLIMITED: i64 = 1 << 17;
 /// The bit of `number` with which the first entry of a stream gives it an identity.
-const IDENTIFYING: i64 = 1 << 18;
+pub(super) const IDENTIFYING: i64 = 1 << 18;
 /// The bit of `number` with which a write to an existing stream ends no watch of it.
 const UNWATCHED: i64 = 1 << 19;
 /// The bit of `number` with which a write needs no fencing token, although one that it presents must be current.
@@ -283,42 +283,35 @@ pub(super) fn digest_with(envelope: &Command<'_>, arguments: &[u8]) -> u64 {
     })
 }
 
-/// Returns the offset and the new bytes of the field that marks a write, carried or not, as revised; `None` if it has no
-/// revision at `version`.
+/// Returns the offset and the new bytes of the field that holds the marks of a write, carried or not; `None` if it gets none.
 pub(crate) fn revision(command: &Command<'_>, version: FeatureVersion) -> Option<(Range<usize>, [u8; 8])> {
     let executed = command.executed();
     Extension::of(&executed)?;
-    let marks = collection_marks(&executed, version).or_else(|| {
-        let is_revised = (version >= FeatureVersion::V3 && executed.descriptor().has_revision)
-            || (version >= FeatureVersion::V5 && super::custom::has_revision(&executed));
+    let marks = collection_marks(&executed).or_else(|| {
+        let revised = if executed.descriptor().has_revision { REVISED } else { 0 };
         let is_revised_again = version >= FeatureVersion::V7 && super::events::has_second_revision(&executed);
-        [(is_revised, REVISED), (is_revised_again, REVISED_AGAIN)]
-            .into_iter()
-            .filter_map(|(is_marked, mark)| is_marked.then_some(mark))
-            .reduce(|marks, mark| marks | mark)
+        Some(revised | if is_revised_again { REVISED_AGAIN } else { 0 }).filter(|marks| *marks != 0)
     })?;
     let start = command.encoded_len() - executed.encoded_len();
     Some((start + NUMBER_AT..start + TIME_AT, (executed.number | marks).to_le_bytes()))
 }
 
-/// Returns the bits of `number` that a collection command gets at `version`, if any.
+/// Returns the bits of `number` that a collection command gets, if any.
 #[inline]
-pub(super) fn collection_marks(command: &Command<'_>, version: FeatureVersion) -> Option<i64> {
-    let revised = if collections::has_revision(command, version) { REVISED } else { 0 };
-    let unlimited = if version >= FeatureVersion::V5 && collections::grows(command) { UNLIMITED } else { 0 };
-    let identifying = if version >= FeatureVersion::V6 && collections::identifies(command) { IDENTIFYING } else { 0 };
-    let unwatched = if version >= FeatureVersion::V6 && collections::keeps_watches(command) { UNWATCHED } else { 0 };
+pub(super) fn collection_marks(command: &Command<'_>) -> Option<i64> {
+    let revised = if collections::has_revision(command) { REVISED } else { 0 };
+    let unlimited = if collections::grows(command) { UNLIMITED } else { 0 };
+    let identifying = if collections::identifies(command) { IDENTIFYING } else { 0 };
+    let unwatched = if collections::keeps_watches(command) { UNWATCHED } else { 0 };
     Some(revised | unlimited | identifying | unwatched).filter(|marks| *marks != 0)
 }
 
-/// Gives the collection commands within an encoded command, carried or not, the marks that `version` allows.
-pub(crate) fn revise_collections(bytes: &mut [u8], version: FeatureVersion) {
-    let Some(command) = Command::decode(bytes).ok().filter(|_| version >= FeatureVersion::V4) else { return };
+/// Gives the collection commands within an encoded command, carried or not, their marks.
+pub(crate) fn revise_collections(bytes: &mut [u8], _version: FeatureVersion) {
+    let Ok(command) = Command::decode(bytes) else { return };
     let start = command.encoded_len() - command.executed().encoded_len();
     edit_each(&mut bytes[start..], &mut |leaf| {
-        if let Some(number) =
-            Command::decode(leaf).ok().and_then(|it| Some(it.number | collection_marks(&it, version)?))
-        {
+        if let Some(number) = Command::decode(leaf).ok().and_then(|it| Some(it.number | collection_marks(&it)?)) {
             leaf[NUMBER_AT..TIME_AT].copy_from_slice(&number.to_le_bytes());
         }
     });
@@ -345,30 +338,31 @@ pub(super) fn with_optional_tokens(write: &Command<'_>, is_wanted: impl Fn(&Comm
 #[inline]
 pub(crate) fn reply_limit(
     command: &Command<'_>,
-    version: FeatureVersion,
+    _version: FeatureVersion,
     bytes_max: usize,
 ) -> Option<(Range<usize>, [u8; 8])> {
     let executed = command.executed();
-    let limit = || i64::from(i32::try_from(bytes_max.max(1)).unwrap_or(i32::MAX));
-    let (at, field) = if version < FeatureVersion::V6 {
-        collections::takes_limit_in_time(&executed).then(|| (TIME_AT, limit()))?
-    } else if collections::takes_reply_limit(&executed) {
-        let number = (executed.number & !REPLY_LIMIT) | collection_marks(&executed, version).unwrap_or(0);
-        (NUMBER_AT, number | (limit() << REPLY_LIMIT_SHIFT))
-    } else {
-        return None;
-    };
-    let start = command.encoded_len() - executed.encoded_len() + at;
-    Some((start..start + size_of::<i64>(), field.to_le_bytes()))
+    let number = limited_number(&executed, bytes_max)?;
+    let start = command.encoded_len() - executed.encoded_len();
+    Some((start + NUMBER_AT..start + TIME_AT, number.to_le_bytes()))
+}
+
+/// Returns the `number` of a command with a reply limit and its marks; `None` if it takes no limit.
+#[inline]
+fn limited_number(command: &Command<'_>, bytes_max: usize) -> Option<i64> {
+    collections::takes_reply_limit(command).then(|| {
+        let limit = i64::from(i32::try_from(bytes_max.max(1)).unwrap_or(i32::MAX));
+        (command.number & !REPLY_LIMIT) | collection_marks(command).unwrap_or(0) | (limit << REPLY_LIMIT_SHIFT)
+    })
 }
 
 /// Shares a number of bytes for replies among the commands within an encoded one that take a limit.
 ///
 /// Each `XCLAIM` gets the whole limit, because its entries stay in the stream if the reply of a transaction is dropped.
-fn set_reply_limit(bytes: &mut [u8], version: FeatureVersion, bytes_max: usize) {
+fn set_reply_limit(bytes: &mut [u8], bytes_max: usize) {
     let (mut count, mut claim_count) = (0_usize, 0);
     edit_each(bytes, &mut |leaf| {
-        if let Some(command) = Command::decode(leaf).ok().filter(|it| reply_limit(it, version, 0).is_some()) {
+        if let Some(command) = Command::decode(leaf).ok().filter(collections::takes_reply_limit) {
             count += 1;
             claim_count += usize::from(collections::is_delivery(&command));
         }
@@ -379,9 +373,9 @@ fn set_reply_limit(bytes: &mut [u8], version: FeatureVersion, bytes_max: usize) 
     let share = bytes_max / (count - claim_count).max(1);
     edit_each(bytes, &mut |leaf| {
         let limit =
-            |it: Command<'_>| reply_limit(&it, version, if collections::is_delivery(&it) { bytes_max } else { share });
-        if let Some((at, field)) = Command::decode(leaf).ok().and_then(limit) {
-            leaf[at].copy_from_slice(&field);
+            |it: Command<'_>| limited_number(&it, if collections::is_delivery(&it) { bytes_max } else { share });
+        if let Some(number) = Command::decode(leaf).ok().and_then(limit) {
+            leaf[NUMBER_AT..TIME_AT].copy_from_slice(&number.to_le_bytes());
         }
     });
 }

@@ -11,7 +11,6 @@ use super::growth::record_bytes;
 use super::keys::key::Key;
 use super::keys::kv::{Kv, Moment};
 use super::table::Table;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
@@ -29,7 +28,7 @@ pub(super) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
         Op::LeaseInfo => &const { Descriptor::read("lease.ttl", Keys::Name) },
         Op::LeaseList => &const { Descriptor::read("lease|list", Keys::All) },
         Op::LeaseRenew => &RENEW,
-        _ if command.flags == lease::GRANT_SESSION => &Descriptor { since: FeatureVersion::V5, ..GRANT },
+        _ if command.flags == lease::GRANT_SESSION => &GRANT,
         _ => match LeaseVerb::of(command)? {
             LeaseVerb::Grant | LeaseVerb::Stage => &GRANT,
             LeaseVerb::KeepAlive => {

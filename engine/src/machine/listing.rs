@@ -1,4 +1,4 @@
-//! Lists state machines, instances, delay-buffer streams and versioned keys by name, a page at a time. Needs feature version 3.
+//! Lists state machines, instances, delay-buffer streams and versioned keys by name, a page at a time.
 //!
 //! Each group answers with its first names after the cursor, and [`Listing::merge`] keeps the first of all those. The cursor is
 //! a name, so it stays valid across failovers, splits and merges. A name that exists throughout is listed exactly once.

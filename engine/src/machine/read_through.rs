@@ -23,7 +23,6 @@ use super::keys::stored::StoredValue;
 use super::module::{Context, ModuleState};
 use super::registry::{Target, family_of};
 use super::table::{Divisible, Record, Table, Totals};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::planted;
 use crate::base::time::LogTime;
@@ -41,7 +40,7 @@ const LOAD_HASH: u8 = 3;
 const TRACK: u8 = 4;
 const REPIN: u8 = 5;
 
-/// A flag in the byte of a pin, from feature version 5 on.
+/// A flag in the byte of a pin.
 const STALE: u8 = 0x80;
 /// Another such flag.
 const EXPIRES_ROW: u8 = 0x40;
@@ -66,8 +65,8 @@ const COMMANDS: &[Descriptor] = &[
         growth: |load| text_bytes(load) + FIELD_OVERHEAD_BYTES * (items(load.arguments()).count() / 2),
         ..SILENT
     },
-    Descriptor { since: FeatureVersion::V5, ..PINS },
-    Descriptor { since: FeatureVersion::V5, is_valid: Some(|pin| Pinned::decode(pin.arguments()).is_some()), ..SILENT },
+    PINS,
+    Descriptor { is_valid: Some(|pin| Pinned::decode(pin.arguments()).is_some()), ..SILENT },
 ];
 
 const PINS: Descriptor = Descriptor { is_valid: Some(|pin| Pin::decode(pin.arguments()).is_some()), ..SILENT };
@@ -293,7 +292,6 @@ pub(crate) fn pinning(key: &[u8], pin: Option<Pin>) -> Encoded {
 }
 
 /// Builds the entry that inserts a row. `None` for a hash without fields, which no key can hold, and for a row that has expired.
-/// A time to live needs feature version 5.
 pub(crate) fn loading(key: &[u8], row: &StoredValue, ttl_ns: Option<i64>) -> Option<Encoded> {
     let entry = match row {
         _ if ttl_ns.is_some_and(|ttl| ttl <= 0) => None,

@@ -23,12 +23,9 @@ use super::watches::{self, WatchTable};
 use super::{
     automaton, collections, custom, events, idempotency, keys, leases, legacy, listing, pending, proposed, versions,
 };
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::SlotRange;
 use crate::base::time::LogTime;
-
-const V2: FeatureVersion = FeatureVersion::V2;
 
 /// One line per family. The first gets all other operations. Snapshots hold the records of modules in this order.
 const FAMILIES: &[Family] = &[
@@ -38,49 +35,39 @@ const FAMILIES: &[Family] = &[
     Family::of_ops(&[Op::Hosted, Op::HostedInfo], legacy::describe_hosted, Target::Hosted),
     Family::of_ops(leases::OPS, leases::describe, Target::Leases),
     Family::of_ops(idempotency::OPS, idempotency::describe, Target::Requests),
-    Family::of_envelopes(floor::MODULE, FeatureVersion::V4, floor::describe, Target::Requests),
+    Family::of_envelopes(floor::MODULE, floor::describe, Target::Requests),
     Family::of_ops(pending::OPS, pending::describe, Target::module::<pending::WaitingList>()),
-    Family::of_envelopes(transaction::MODULE, V2, transaction::describe, Target::Keys),
-    Family::of_envelopes(conditional::MODULE, V2, conditional::describe, Target::Keys),
-    Family::of_envelopes(decimal::MODULE, V2, decimal::describe, Target::Keys),
-    Family::of_envelopes(quorum::MODULE, V2, quorum::describe, Target::Keys),
-    Family::of_envelopes(routing::MODULE, V2, routing::describe, Target::Keys),
-    Family::of_envelopes(events::MODULE, V2, events::describe, Target::module::<events::Streams>()),
-    Family::of_envelopes(versions::MODULE, V2, versions::describe, Target::module::<versions::store::Store>()),
-    Family::of_envelopes(shared::MODULE, FeatureVersion::V3, shared::describe, Target::module::<Definitions>()),
+    Family::of_envelopes(transaction::MODULE, transaction::describe, Target::Keys),
+    Family::of_envelopes(conditional::MODULE, conditional::describe, Target::Keys),
+    Family::of_envelopes(decimal::MODULE, decimal::describe, Target::Keys),
+    Family::of_envelopes(quorum::MODULE, quorum::describe, Target::Keys),
+    Family::of_envelopes(routing::MODULE, routing::describe, Target::Keys),
+    Family::of_envelopes(events::MODULE, events::describe, Target::module::<events::Streams>()),
+    Family::of_envelopes(versions::MODULE, versions::describe, Target::module::<versions::store::Store>()),
+    Family::of_envelopes(shared::MODULE, shared::describe, Target::module::<Definitions>()),
     Family {
         module: Some(shared::APPLY_MODULE),
         ..Family::of_ops(&[Op::Machine, Op::MachineInfo], automaton::describe, Target::module::<automaton::Automata>())
     },
-    Family::of_envelopes(listing::MODULE, FeatureVersion::V3, listing::describe, Target::Listing),
-    Family::of_envelopes(custom::MODULE, FeatureVersion::V3, custom::describe, Target::module::<custom::Instances>()),
+    Family::of_envelopes(listing::MODULE, listing::describe, Target::Listing),
+    Family::of_envelopes(custom::MODULE, custom::describe, Target::module::<custom::Instances>()),
     Family {
         module_count: collections::MODULE_COUNT,
-        ..Family::of_envelopes(collections::MODULE, FeatureVersion::V3, collections::describe, Target::Keys)
+        ..Family::of_envelopes(collections::MODULE, collections::describe, Target::Keys)
     },
-    Family::of_envelopes(
-        read_through::MODULE,
-        FeatureVersion::V4,
-        read_through::describe,
-        Target::module::<PinTable>(),
-    ),
-    Family::of_envelopes(
-        confirmed_mark::MODULE,
-        FeatureVersion::V5,
-        confirmed_mark::describe,
-        Target::module::<MarkTable>(),
-    ),
-    Family::of_envelopes(evaluation::MODULE, FeatureVersion::V3, evaluation::describe, Target::Keys),
+    Family::of_envelopes(read_through::MODULE, read_through::describe, Target::module::<PinTable>()),
+    Family::of_envelopes(confirmed_mark::MODULE, confirmed_mark::describe, Target::module::<MarkTable>()),
+    Family::of_envelopes(evaluation::MODULE, evaluation::describe, Target::Keys),
     Family {
         module_count: collections::STRINGS_MODULE_COUNT,
-        ..Family::of_envelopes(collections::STRINGS_MODULE, FeatureVersion::V4, collections::describe, Target::Keys)
+        ..Family::of_envelopes(collections::STRINGS_MODULE, collections::describe, Target::Keys)
     },
-    Family::of_envelopes(database::MODULE, FeatureVersion::V4, database::describe, Target::Keys),
-    Family::of_envelopes(eviction::MODULE, FeatureVersion::V4, eviction::describe, Target::Keys),
-    Family::of_envelopes(inspection::MODULE, FeatureVersion::V4, inspection::describe, Target::Keys),
-    Family::of_envelopes(watches::MODULE, FeatureVersion::V5, watches::describe, Target::module::<WatchTable>()),
+    Family::of_envelopes(database::MODULE, database::describe, Target::Keys),
+    Family::of_envelopes(eviction::MODULE, eviction::describe, Target::Keys),
+    Family::of_envelopes(inspection::MODULE, inspection::describe, Target::Keys),
+    Family::of_envelopes(watches::MODULE, watches::describe, Target::module::<WatchTable>()),
     #[cfg(feature = "testing")]
-    Family::of_envelopes(example::MODULE, FeatureVersion::V3, example::describe, Target::Keys),
+    Family::of_envelopes(example::MODULE, example::describe, Target::Keys),
 ];
 
 /// Indexes into [`FAMILIES`], by operation and by module id.
@@ -121,7 +108,6 @@ pub(super) struct Family {
     module: Option<u8>,
     /// How many ids it has from that on.
     module_count: u8,
-    pub(super) since: FeatureVersion,
     /// Returns `None` for an unknown subcommand. The command may not be validated yet.
     describe: Describe,
     pub(super) target: Target,
@@ -132,11 +118,11 @@ type Describe = fn(&Command<'_>) -> Option<&'static Descriptor>;
 impl Family {
     /// A family from before envelopes. [`Op`] is closed, so there will be no more of these.
     const fn of_ops(ops: &'static [Op], describe: Describe, target: Target) -> Self {
-        Self { ops, module: None, module_count: 1, since: FeatureVersion::V1, describe, target }
+        Self { ops, module: None, module_count: 1, describe, target }
     }
 
-    const fn of_envelopes(module: u8, since: FeatureVersion, describe: Describe, target: Target) -> Self {
-        Self { ops: &[], module: Some(module), module_count: 1, since, describe, target }
+    const fn of_envelopes(module: u8, describe: Describe, target: Target) -> Self {
+        Self { ops: &[], module: Some(module), module_count: 1, describe, target }
     }
 }
 

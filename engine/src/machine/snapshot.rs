@@ -9,13 +9,13 @@
 //! writes during the transfer. They are sent again with its last keys, replacing the first copy, because a stored reply
 //! may depend on a key that was not yet covered.
 //!
-//! From feature version 3, what is larger than a chunk is pre-copied over many. A large value counts as
+//! What is larger than a chunk is pre-copied over many. A large value counts as
 //! not covered until its last step. Large records come before the first key of their slot, and instead of the second copy,
 //! those that change are sent again until the slot ends.
 //!
 //! # Bounds
 //! A chunk ends behind the string, field or record that takes it over the wanted size. Small records of one slot and the credit of
-//! pre-copies come on top. Below version 3, a value and the records of a slot are never divided. A chunk has no upper limit:
+//! pre-copies come on top. A chunk has no upper limit:
 //! it may hold an instance without maps, of any size, or have an allowance for a slot that outruns the copy. Peers get a long one in pieces.
 //!
 //! # Source
@@ -25,7 +25,6 @@ mod allowance;
 mod pieces;
 mod sender;
 
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::LogTime;
@@ -63,7 +62,7 @@ pub enum InstallError {
 
 /// The key clock begins every chunk, once it is set.
 const KEY_CLOCK: u8 = 16;
-/// The receipts end the last chunk, if there are any. Only entries of feature version 4 leave them.
+/// The receipts end the last chunk, if there are any.
 const RECEIPTS: u8 = 17;
 /// What follows in a chunk.
 const TEXT: u8 = 1;
@@ -73,7 +72,7 @@ const RECORDS: u8 = 3;
 const RECORD: u8 = 4;
 /// All keys of a slot are there.
 const END: u8 = 5;
-/// The type and key of a value that comes in steps. This tag and the later ones need feature version 3.
+/// The type and key of a value that comes in steps.
 const VALUE_BEGIN: u8 = 6;
 const VALUE_STEP: u8 = 7;
 /// The value is complete; its deadline and digest follow.
@@ -86,9 +85,9 @@ const PARTS: u8 = 10;
 const PARTS_END: u8 = 11;
 /// A set, sorted set, list or stream. After [`VALUE_BEGIN`], its kind precedes the key.
 const COLLECTION: u8 = 12;
-/// As [`TEXT`], for a string that is digested in blocks. Only entries of feature version 5 leave one.
+/// As [`TEXT`], for a string that is digested in blocks.
 const BITMAP: u8 = 24;
-/// The rest of the message is a [piece](pieces) of a chunk, or its last one. They need feature version 6, and are never stored.
+/// The rest of the message is a [piece](pieces) of a chunk, or its last one. Pieces are never stored.
 const PIECE: u8 = 25;
 const LAST_PIECE: u8 = 26;
 
@@ -111,18 +110,12 @@ impl SnapshotCursor {
         is_inside.then(|| Self { after: after.map(|(slot, key)| (slot, key.map(Key::new))) })
     }
 
-    /// Appends the keys behind the cursor to `out` until it has grown by `wanted_bytes`; returns whether these were the
-    /// last ones. At least one key is taken, if there is one, and each with its whole value.
-    ///
-    /// Cost: a look-up, and the copy and the digest of what is taken.
+    /// Appends all keys behind the cursor to `out`; returns whether that was the last chunk.
     ///
     /// # Errors
     /// A key is not what was written: see [`Damaged`].
-    pub fn take(&mut self, state: &State, wanted_bytes: usize, out: &mut Vec<u8>) -> Result<bool, Damaged> {
-        let mut sender = SnapshotSender::at(self.clone());
-        let taken = sender.encode(state, (wanted_bytes, FeatureVersion::V1), out)?;
-        self.clone_from(sender.cursor().expect("version 1 has no pre-copies"));
-        Ok(taken.is_last)
+    pub fn take(&mut self, state: &State, _wanted_bytes: usize, out: &mut Vec<u8>) -> Result<bool, Damaged> {
+        Ok(SnapshotSender::at(self.clone()).encode(state, usize::MAX, out)?.is_last)
     }
 
     /// Returns the number of the first slot that is not known to be complete.

@@ -42,7 +42,7 @@ pub(super) use parts::{Divisible, Part, SlotRecords};
 /// Bytes counted for each record beside the bytes of its name and its own: its share of the table.
 pub(super) const RECORD_OVERHEAD_BYTES: usize = 128;
 
-/// Bytes of records in one slot beyond which commands that can be refused add none. Below feature version 3, a snapshot sends them at once.
+/// Bytes of records in one slot beyond which commands that can be refused add none.
 pub(super) const SLOT_BYTES_MAX: usize = 96 << 20;
 
 /// How many rows may have a lag. One entry may have to correct them all, because a leader that has other lags, or none, cannot

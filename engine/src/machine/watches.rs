@@ -37,7 +37,7 @@ pub(super) const MODULE: u8 = 60;
 const REGISTER: u8 = 0;
 const RELEASE: u8 = 1;
 
-/// The `time` of a read-only transaction that is a `WATCH`. Below feature version 5 it means nothing.
+/// The `time` of a read-only transaction that is a `WATCH`.
 const WATCHING: i64 = 1;
 const LIFETIME: Duration = Duration::from_secs(3600);
 /// What a record takes beside its key: the three numbers of its name, and its end.

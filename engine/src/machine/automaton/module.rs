@@ -1,7 +1,6 @@
 //! The descriptors of the state machine commands, and their module.
 
 use super::{Automaton, Chart, MachineVerb, Moved, Occurrence, RULES_MAX, STEP_BYTES_MAX};
-use crate::base::feature::FeatureVersion;
 use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
@@ -34,7 +33,6 @@ const WRITES: &[Descriptor] = &[
     APPLY,
     Descriptor { name: "sm.delete", is_valid: Some(|delete| delete.value.is_empty()), growth: |_| 0, ..APPLY },
     Descriptor {
-        since: FeatureVersion::V3,
         // A retry may be stamped although the first attempt, before an upgrade, was not.
         request_digest: Some(|apply| Command { flags: Flags(MachineVerb::Apply as u8), ..*apply }.request_digest()),
         ..APPLY
@@ -50,7 +48,6 @@ const APPLY: Descriptor = Descriptor {
 };
 
 const APPLY_USING: Descriptor = Descriptor {
-    since: FeatureVersion::V3,
     is_valid: Some(|apply| Occurrence::of(apply).is_some() && apply.nested().next().is_none()),
     growth: |apply| record_bytes(apply) + 2 * STEP_BYTES_MAX + 4 * RULES_MAX,
     ..APPLY

@@ -1,4 +1,4 @@
-//! Shared definitions: one transition table for many machines, which hold only its name. Needs feature version 3.
+//! Shared definitions: one transition table for many machines, which hold only its name.
 //!
 //! Machines spread over all groups, so every group holds a copy. A copy lies in the slot of the entry that wrote it, normally
 //! the group's first, and serves that slot and the later ones. A write thus depends on a slot other than its own, which is

@@ -1,7 +1,7 @@
 //! The commands on instances, and their encoding in [envelopes](crate::machine::extension).
 //!
 //! The arguments of a call, query or upgrade are the machine's name as an item, and then the input. The leader puts the
-//! version into the envelope's `time`, and from feature version 5 marks a call there with [`FIRES_ALL`].
+//! version into the envelope's `time`, and marks a call there with [`FIRES_ALL`].
 
 use core::ops::Range;
 use core::time::Duration;
@@ -82,7 +82,7 @@ impl<'a> Call<'a> {
         Self { subcommand: QUERY, ..Self::new(key, machine, input) }
     }
 
-    /// Has a query also return the position of each output stream at its answer. An input ignores it. Needs feature version 6.
+    /// Has a query also return the position of each output stream at its answer. An input ignores it.
     ///
     /// The answer is an array of the reply and the positions. Each of those is an array of a stream's key, and the id of the last
     /// event that the reply reflects.
@@ -298,8 +298,8 @@ impl<'a> Versioned<'a> {
     }
 
     /// Returns what the leader puts there.
-    pub(crate) fn stamp(&self, version: u32, features: FeatureVersion) -> i64 {
-        i64::from(version) | if self.input.is_some() && features >= FeatureVersion::V5 { FIRES_ALL } else { 0 }
+    pub(crate) fn stamp(&self, version: u32, _version: FeatureVersion) -> i64 {
+        i64::from(version) | if self.input.is_some() { FIRES_ALL } else { 0 }
     }
 }
 
@@ -313,20 +313,15 @@ pub(crate) fn is_answered_by_machine(command: &Command<'_>) -> bool {
     matches!(open(command, MODULE), Some((CALL | LOAD, _)))
 }
 
-/// Marks an encoded command that is due, as far as every node understands that: the end of an audit with [`POLLS`] if the host
+/// Marks an encoded command that is due: the end of an audit with [`POLLS`] if the host
 /// `runs_chores`, and a wake entry as [`SHORT`].
-pub(crate) fn mark_due(bytes: &mut [u8], features: FeatureVersion, runs_chores: bool) {
+pub(crate) fn mark_due(bytes: &mut [u8], _version: FeatureVersion, runs_chores: bool) {
     let mark = match Command::decode(bytes).ok().and_then(|command| open(&command, MODULE)) {
-        Some((VERIFY, _)) if runs_chores && features >= FeatureVersion::V5 => POLLS,
-        Some((WAKE, _)) if features >= FeatureVersion::V6 => SHORT,
+        Some((VERIFY, _)) if runs_chores => POLLS,
+        Some((WAKE, _)) => SHORT,
         _ => return,
     };
     bytes[TIME_AT..HEAD_BYTES].copy_from_slice(&mark.to_le_bytes());
-}
-
-/// From feature version 5, the leader marks a resumption as revised. It then always opens a [poll](super::poll).
-pub(in crate::machine) fn has_revision(command: &Command<'_>) -> bool {
-    matches!(open(command, MODULE), Some((RESUME, _)))
 }
 
 pub(super) fn is_revised(command: &Command<'_>) -> bool {
@@ -393,45 +388,22 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
     const TIMERS: Descriptor = Descriptor { record_change: RecordChange::Always, ..AUDIT };
     const INPUT: Descriptor =
         Descriptor { name: "machine.call", right: Right::Both, fencing: Fencing::Required, ..WRITE };
-    let (subcommand, arguments) = open(command, MODULE)?;
-    Some(match subcommand {
-        CALL if command.time & MARKS != 0 || user::user_in(arguments).is_some() => {
-            &Descriptor { since: FeatureVersion::V5, ..INPUT }
-        }
+    Some(match open(command, MODULE)?.0 {
         CALL => &INPUT,
         EMIT => &emitter::DESCRIPTOR,
-        QUERY => &READ,
-        QUERY_WITH_POSITIONS => &Descriptor { since: FeatureVersion::V6, ..READ },
+        QUERY | QUERY_WITH_POSITIONS => &READ,
         INFO => &Descriptor { name: "machine.info", ..READ },
-        DUMP => &Descriptor { name: "machine.dump", ..READ },
+        DUMP | journal::DUMP | journal::DUMP_PART => &Descriptor { name: "machine.dump", ..READ },
         DELETE => &Descriptor { name: "machine.del", fencing: Fencing::Required, ..WRITE },
         FREEZE => &Descriptor { name: "machine.freeze", ..WRITE },
-        journal::DUMP => &Descriptor { name: "machine.dump", since: FeatureVersion::V5, ..READ },
-        journal::DUMP_PART => &Descriptor { name: "machine.dump", since: FeatureVersion::V6, ..READ },
         // A journal shows the inputs and replies.
-        journal::SWITCH => {
-            &Descriptor { name: "machine.journal", since: FeatureVersion::V5, right: Right::Both, ..WRITE }
-        }
-        RESUME if is_revised(command) => &Descriptor { since: FeatureVersion::V5, has_revision: true, ..WRITE },
-        RESUME => &WRITE,
+        journal::SWITCH => &Descriptor { name: "machine.journal", right: Right::Both, ..WRITE },
+        RESUME => &Descriptor { has_revision: true, ..WRITE },
         // Not internal, because a node submits it like a client's write.
         UPGRADE => &Descriptor { name: "machine|activate", ..WRITE },
-        POLL => &Descriptor {
-            name: "machine|activate",
-            since: FeatureVersion::V5,
-            record_change: RecordChange::Never,
-            ..WRITE
-        },
-        LOAD => &Descriptor {
-            name: "machine.load",
-            since: FeatureVersion::V5,
-            fencing: Fencing::Required,
-            has_listed_arguments: true,
-            ..WRITE
-        },
-        VERIFY if command.time == POLLS => &Descriptor { since: FeatureVersion::V5, ..AUDIT },
+        POLL => &Descriptor { name: "machine|activate", record_change: RecordChange::Never, ..WRITE },
+        LOAD => &Descriptor { name: "machine.load", fencing: Fencing::Required, has_listed_arguments: true, ..WRITE },
         SEAL | VERIFY => &AUDIT,
-        WAKE if command.time == SHORT => &Descriptor { since: FeatureVersion::V6, ..TIMERS },
         WAKE => &TIMERS,
         _ => return None,
     })

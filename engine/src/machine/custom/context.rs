@@ -61,8 +61,8 @@ impl<'a> Context<'a> {
 
     /// Returns the named user who has sent the input, as authenticated by the node that received it.
     ///
-    /// It is `None` outside [`Machine::apply`](super::Machine::apply), for the user `default`, for an embedding process, and for
-    /// every client below feature version 5. So `None` should carry no privileges.
+    /// It is `None` outside [`Machine::apply`](super::Machine::apply), for the user `default`, and for an embedding process.
+    /// So `None` should carry no privileges.
     #[must_use]
     pub fn user(&self) -> Option<&'a str> {
         self.user

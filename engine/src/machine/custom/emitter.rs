@@ -34,7 +34,6 @@ use crate::machine::table::numbers;
 
 pub(super) const EMIT: u8 = 11;
 pub(super) const DESCRIPTOR: Descriptor = Descriptor {
-    since: FeatureVersion::V5,
     is_valid: Some(|emit| Emit::of(emit).is_some() && emit.nested().all(|add| added_id(&add).is_some())),
     ..Descriptor::internal(Keys::Name)
 };
@@ -258,7 +257,7 @@ impl Emitter {
                 if bytes > ENTRY_BYTES || bytes + entry_bytes(key, &logged) > scope.entry_bytes_max {
                     break;
                 }
-                let adds_after = |last_id| Adds::new(stream, length_max, last_id, scope.feature_version);
+                let adds_after = |last_id| Adds::new(stream, length_max, last_id);
                 let adds = match streams.iter().position(|adds| adds.stream() == stream) {
                     Some(at) => &mut streams[at],
                     None => match self.last_id(scope, (slot, stream), outbox) {

@@ -1,4 +1,4 @@
-//! Decides which replicas of an instance are right. Needs feature version 5.
+//! Decides which replicas of an instance are right.
 //!
 //! A replica that has a fault, or differs from its leader in an audit, opens a *poll*. Each replica takes its digest at that entry,
 //! and each member logs it as its vote. Those without a fault keep running, because they may be the majority.

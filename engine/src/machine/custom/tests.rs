@@ -161,7 +161,7 @@ impl Replica {
             (State::uncovered(self.state.slots()).with_machines(machines), SnapshotSender::start());
         while !state.is_whole() {
             let mut chunk = Vec::new();
-            let taken = sender.take(&mut self.state, (64, FeatureVersion::V3), &mut chunk).unwrap();
+            let taken = sender.take(&mut self.state, (64, FeatureVersion::LATEST), &mut chunk).unwrap();
             state.install(&chunk, taken.is_last).unwrap();
         }
         assert_eq!(state.digest(), self.state.digest());

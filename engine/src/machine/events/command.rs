@@ -11,7 +11,6 @@ use super::streams::STREAM_OVERHEAD_BYTES;
 use super::{
     DEPENDENCIES_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX, PAGE_LEN_MAX, SEQUENCE_MAX, StreamOptions, TIMESTAMP_MAX,
 };
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
 use crate::base::slots::slot_of;
 use crate::base::time::nanos;
@@ -497,14 +496,14 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
         READ if is_side() => &Descriptor { name: "event.late", blocks: true, ..QUERY },
         READ => &Descriptor { name: "event.read", blocks: true, ..QUERY },
         WHY => &Descriptor { name: "event.why", blocks: true, ..QUERY },
-        OPTIONS => &Descriptor { name: "event.config", since: FeatureVersion::V3, ..QUERY },
+        OPTIONS => &Descriptor { name: "event.config", ..QUERY },
         _ => return None,
     })
 }
 
 /// Returns the descriptor of a write as it is, and as revised again: a leased stream then needs the token.
 const fn revisions(write: Descriptor) -> [Descriptor; 2] {
-    [write, Descriptor { fencing: Fencing::Deferring, since: FeatureVersion::V7, ..write }]
+    [write, Descriptor { fencing: Fencing::Deferring, needs_upgrade: true, ..write }]
 }
 
 fn is_valid(command: &Command<'_>) -> bool {

@@ -5,10 +5,10 @@
 //! its reply. Replicas run no script.
 //!
 //! ```text
-//!  script    items: client (from feature version 4), sha, source, caller, number of keys, keys, arguments
+//!  script    items: client (optional), sha, source, caller, number of keys, keys, arguments
 //!  publish   items: channel, message; time: one more than the subscribers at the client's node, or 0
 //!  claim     one blocking command, or the write that gives its result back; time: its hints
-//!  effects   items: the request's digest, its reply, its messages if any (from feature version 5); nested: the writes
+//!  effects   items: the request's digest, its reply, its messages if any; nested: the writes
 //! ```
 //!
 //! A node that does not resend writes gives a claim a request id, under which its reply is kept whole. The id's contents are the
@@ -29,7 +29,6 @@ use std::borrow::Cow;
 
 use super::transaction::Transaction;
 use super::{Encoded, envelope, only_nested, open};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::scheduler::Budget;
 use crate::machine::answer::{Answer, AnswerSink};
@@ -89,7 +88,6 @@ const RUNS_SCRIPT: Descriptor = Descriptor {
 
 const RUNS_CLIENT_SCRIPT: Descriptor = Descriptor {
     keys: Keys::Listed(Layout::Counted(KEY_COUNT_AT + 1)),
-    since: FeatureVersion::V4,
     request_digest: Some(digest_without_client),
     ..RUNS_SCRIPT
 };
@@ -189,7 +187,7 @@ impl Script<'_> {
         self.encode_for(None, route, args)
     }
 
-    /// As [`Script::encode`]. With a client, the command needs feature version 4.
+    /// As [`Script::encode`], with what the leader needs to know about the client.
     #[must_use]
     pub fn encode_for<'a>(
         &self,
@@ -277,7 +275,7 @@ pub fn publish(channel: &[u8], message: &[u8]) -> Encoded {
     Encoded::of_items([MODULE, PUBLISH], b"", [channel, message].into_iter())
 }
 
-/// Builds a [`publish`] that replies with the number of subscribers at the client's node. Only for feature version 4.
+/// Builds a [`publish`] that replies with the number of subscribers at the client's node.
 #[must_use]
 pub fn counted_publish(channel: &[u8], message: &[u8], subscriber_count: usize) -> Encoded {
     publish(channel, message).with_time(i64::try_from(subscriber_count).map_or(0, |count| count.saturating_add(1)))
@@ -366,7 +364,7 @@ pub(crate) fn overestimate_of(effects: &Command<'_>) -> Option<usize> {
 fn encode_effects(
     request: &Command<'_>,
     (arguments, writes): (&[&[u8]], &[u8]),
-    overestimate: Option<usize>,
+    overestimate: usize,
     bytes: &mut Vec<u8>,
 ) {
     let (id, key) = ([MODULE, if is_claim(request) { RECEIPT } else { EFFECTS }], request.routing_key());
@@ -377,7 +375,7 @@ fn encode_effects(
     bytes.extend_from_slice(&u32::try_from(len).expect("the effects fit one entry").to_le_bytes());
     arguments.iter().for_each(|item| push_item(bytes, item));
     bytes.extend_from_slice(writes);
-    let time = overestimate.and_then(|bytes| i64::try_from(bytes).ok()?.checked_add(1)).unwrap_or(0);
+    let time = i64::try_from(overestimate).ok().and_then(|bytes| bytes.checked_add(1)).unwrap_or(0);
     let head = Command { time, ..envelope(id, key, &bytes[start..]) }.head();
     bytes[..HEAD_BYTES].copy_from_slice(&head);
 }
@@ -415,14 +413,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_needs_feature_version_4_and_does_not_change_the_request() {
+    fn a_client_does_not_change_the_request() {
         let script = Script { sha: b"sha", source: b"return 1", caller: b"ann", is_read_only: false };
         let args = || [&b"1"[..], b"key", b"arg"].into_iter();
         let client = Client { wants_report: true, subscribers: b"some" };
         let (plain, with_client) = (script.encode(b"", args()), script.encode_for(Some(client), b"", args()));
         let commands = [plain.command(), with_client.command()];
         assert_eq!(commands.map(|command| command.validate()), [Ok(()), Ok(())]);
-        assert_eq!(commands.map(|command| command.min_version()), [FeatureVersion::V3, FeatureVersion::V4]);
         assert_eq!(commands[0].request_digest(), commands[1].request_digest());
         assert_eq!(declared_reads(&commands[1]), [b"key"]);
     }

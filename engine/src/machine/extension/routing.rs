@@ -1,7 +1,6 @@
 //! Commands that the [router](crate::shard::router) answers. They never reach a log or a state machine.
 
 use super::{ENVELOPE, open};
-use crate::base::feature::FeatureVersion;
 use crate::machine::command::{Command, Op};
 use crate::machine::descriptor::{Descriptor, INTERNAL, Keys};
 
@@ -16,15 +15,15 @@ pub(crate) enum Kind {
     ReadIndexReply,
     /// Client to node: which CPU of which node leads each group? `time` is the version that the client has.
     Leaders,
-    /// Between nodes: a watch of groups, or their changes. Needs feature version 3.
+    /// Between nodes: a watch of groups, or their changes.
     Relay,
-    /// Between nodes: a query that the host answers. `time` is its kind. Needs feature version 3.
+    /// Between nodes: a query that the host answers. `time` is its kind.
     HostQuery,
-    /// Client to node: a read of the feed. Needs feature version 3.
+    /// Client to node: a read of the feed.
     Feed,
-    /// Between nodes: a request without the [sources](super::evaluation::Sources) that were sent before. Needs feature version 4.
+    /// Between nodes: a request without the [sources](super::evaluation::Sources) that were sent before.
     Abridged,
-    /// Between nodes: the use of cached keys, or victims for their leader. Needs feature version 4.
+    /// Between nodes: the use of cached keys, or victims for their leader.
     Eviction,
 }
 
@@ -55,7 +54,7 @@ impl Kind {
 }
 
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
-    const FEED: Descriptor = Descriptor { name: "feed.read", since: FeatureVersion::V3, ..QUERY };
+    const FEED: Descriptor = Descriptor { name: "feed.read", ..QUERY };
     Kind::of(command).map(|(kind, _)| if kind == Kind::Feed { &FEED } else { &QUERY })
 }
 

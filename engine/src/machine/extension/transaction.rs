@@ -35,9 +35,9 @@ const READ: u8 = 1;
 const LOGGED_READ: u8 = 2;
 const ABORTED: i64 = -1;
 
-/// Most watched keys of one transaction, and below feature version 5 its most commands.
+/// Most watched keys of one transaction.
 pub const COMMANDS_MAX: usize = 50_000;
-/// Most commands from feature version 5. Their group does nothing else while it applies them.
+/// Most commands of one transaction. Their group does nothing else while it applies them.
 #[doc(hidden)]
 pub const LARGE_COMMANDS_MAX: usize = 250_000;
 
@@ -154,12 +154,6 @@ pub(crate) fn within<'a>(command: &Command<'a>) -> Option<Extension<'a>> {
     Extension::of(&command.executed()).filter(Extension::is_transaction)
 }
 
-/// Whether it is a transaction with more commands than a node below feature version 5 accepts.
-pub(in crate::machine) fn is_long(command: &Command<'_>) -> bool {
-    command.value.len() > COMMANDS_MAX * HEAD_BYTES
-        && within(command).is_some_and(|transaction| transaction.commands().nth(COMMANDS_MAX).is_some())
-}
-
 /// Whether a read can be [logged](logged_read). Such a one is never costly enough to be evaluated.
 pub(crate) fn can_log(read: &Command<'_>) -> bool {
     read.reads_keys() && Transaction::accepts(read)
@@ -217,7 +211,7 @@ pub(crate) fn decided(command: &Command<'_>, verdict: Verdict, limits: Limits) -
     envelope[TIME_AT..HEAD_BYTES].copy_from_slice(&time.to_le_bytes());
     if command.executed().nested().any(|nested| nested.op == Op::Append || nested.is_extension()) {
         set_value_limit(envelope, limits.value_bytes_max);
-        set_reply_limit(envelope, limits.version, limits.answer_bytes_max / 2);
+        set_reply_limit(envelope, limits.answer_bytes_max / 2);
     }
     bytes
 }
@@ -230,7 +224,7 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
 const COMMANDS: &[Descriptor] = &[
     row(Run::Write(apply)),
     row(Run::Read(read)),
-    Descriptor { since: FeatureVersion::V4, is_valid: Some(is_valid_logged_read), ..row(Run::Write(apply)) },
+    Descriptor { is_valid: Some(is_valid_logged_read), ..row(Run::Write(apply)) },
 ];
 
 const fn row(run: Run) -> Descriptor {
@@ -326,15 +320,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_transaction_needs_feature_version_5() {
-        let version_of = |count: usize| {
+    fn a_transaction_has_a_limit_on_its_commands() {
+        let is_valid = |count: usize| {
             let mut transaction = Transaction::default();
             (0..count).for_each(|_| transaction.push(&Command::new(Op::Set, b"k")));
-            let encoded = transaction.build();
-            encoded.command().validate().is_ok().then(|| encoded.command().min_version())
+            transaction.build().command().validate().is_ok()
         };
-        assert_eq!(version_of(COMMANDS_MAX), version_of(1));
-        assert_eq!(version_of(COMMANDS_MAX + 1), Some(FeatureVersion::V5));
-        assert_eq!(version_of(LARGE_COMMANDS_MAX + 1), None);
+        assert!(is_valid(COMMANDS_MAX + 1));
+        assert!(!is_valid(LARGE_COMMANDS_MAX + 1));
     }
 }

@@ -11,7 +11,7 @@
 //!
 //! The node that receives a request fills in the retention, so replicas agree on it whatever their own configuration.
 //!
-//! What a script may read depends on its user, so from feature version 4 the id of one is preceded by its owner. From feature
+//! What a script may read depends on its user, so the id of one is preceded by its owner. From feature
 //! version 7, each user has ids [of its own](super::scope).
 //!
 //! # Time and units
@@ -24,7 +24,6 @@ use core::num::NonZeroU32;
 use core::time::Duration;
 
 use super::request::REQUEST_ID_BYTES_MAX;
-use crate::base::feature::FeatureVersion;
 use crate::base::slots::hash_tag;
 use crate::base::time::{LogTime, nanos};
 use crate::machine::keys::kv::digest_of_record;
@@ -108,7 +107,7 @@ pub enum Lifetime {
 impl<'a> ApplicationId<'a> {
     /// Encodes `id` for a write to `key`. Returns `None` unless it has 1 to [`REQUEST_ID_BYTES_MAX`] bytes.
     ///
-    /// The retention is capped at 49 days. Such ids need feature version 3.
+    /// The retention is capped at 49 days.
     #[must_use]
     pub fn encode(key: &[u8], id: &[u8], contents: Contents, retention: Duration) -> Option<Vec<u8>> {
         let mut out = Vec::new();
@@ -185,7 +184,7 @@ impl<'a> ApplicationId<'a> {
     }
 
     /// Encodes the same id for a request whose reply is only for the user of this name, and for users who may read everything.
-    /// `contents` replace those that it was sent with. It needs feature version 4.
+    /// `contents` replace those that it was sent with.
     #[doc(hidden)]
     #[must_use]
     pub fn for_user(&self, (name, reads_all): (&[u8], bool), contents: Contents) -> Vec<u8> {
@@ -199,14 +198,6 @@ impl<'a> ApplicationId<'a> {
     #[must_use]
     pub fn only_for(&self, user: &str) -> Vec<u8> {
         self.for_user((user.as_bytes(), false), self.contents)
-    }
-
-    pub(in crate::machine) fn min_version(&self) -> FeatureVersion {
-        match self.owner {
-            _ if self.is_in_lane() => FeatureVersion::V5,
-            Some(_) => FeatureVersion::V4,
-            None => FeatureVersion::V3,
-        }
     }
 
     /// Whether its name is that of a lane, and its digest a sequence number.
@@ -334,7 +325,6 @@ mod tests {
             bytes
         };
         let (mut replica, [ann, bob, admin]) = (Replica::new(), [("ann", false), ("bob", false), ("", true)].map(Some));
-        assert_eq!(Command::check(&write(b"new", ann, [1, 2])).unwrap().min_version(), FeatureVersion::V4);
         for (id, user, contents, reply) in [
             ("new", ann, [1, 2], "Int(1)"),
             ("new", ann, [2, 2], "Int(1)"),
@@ -414,8 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn application_ids_need_feature_version_3() {
-        assert_eq!(Command::check(&increment(b"k", "7", 1, None)).unwrap().min_version(), FeatureVersion::V3);
+    fn a_session_id_is_no_application_id() {
         assert_eq!(ApplicationId::decode(b"1-2-x"), None);
     }
 }

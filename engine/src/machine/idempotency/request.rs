@@ -76,7 +76,7 @@ pub(in crate::machine) struct Answered {
 
 /// Marks the record of an [`ApplicationId`], in the byte that says what is kept.
 const APPLICATION: u8 = 0x80;
-/// Marks a record with a user, who follows that byte. Only entries of feature version 4 make one.
+/// Marks a record with a user, who follows that byte.
 const OWNED: u8 = 0x40;
 const MARKS: u8 = APPLICATION | OWNED;
 const OF_MACHINE: u8 = 4;

@@ -8,12 +8,11 @@
 //!
 //! # Format
 //! A family's module id and a command's position in its table are part of the log. So are its replies, which request ids store.
-//! `time` holds the wall clock of a stream command, the seed of a random one, or below feature version 6 the most bytes that a pop
-//! may answer.
+//! `time` holds the wall clock of a stream command, or the seed of a random one.
 //!
 //! # Bounds
-//! A collection holds what fits in memory; 64 MiB for an entry from before feature version 5. A command has 131,072 arguments,
-//! or from version 6 four times as many if it has one key. `room` has the rules for long replies.
+//! A collection holds what fits in memory. A command has 131,072 arguments, or four times as many if it has one key.
+//! `room` has the rules for long replies.
 
 mod ahead;
 mod algebra;
@@ -49,7 +48,6 @@ use hashbrown::HashTable;
 use super::history::SideEffect;
 use super::kv::{Collection, Kind, Kv, Moment, OwnedCollection, digest_of_key};
 use super::strings::{STRING_BYTES_MAX, WRONG_TYPE, change_text, text_of};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
 use crate::machine::answer::AnswerSink;
@@ -91,7 +89,7 @@ static FAMILIES: [&[Spec]; (STRINGS_MODULE + STRINGS_MODULE_COUNT - MODULE) as u
 
 /// Most arguments of a command on several keys, and most elements that one logged command combines.
 pub const ELEMENTS_MAX: usize = 1 << 17;
-/// Most arguments of a command on one key, from feature version 6. The feed can still number its changes.
+/// Most arguments of a command on one key. The feed can still number its changes.
 const ARGUMENTS_MAX: usize = 1 << 19;
 pub(in crate::machine) const NO_WORKING_MEMORY: &str = "OOM running the command would take a replica beyond \
     node.resident_max, so nothing was done; do less at a time or add memory";
@@ -184,26 +182,19 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
     {
         return Some(&const { Descriptor { keys: Keys::None, ..sets::SPECS[0].descriptor } });
     }
-    spec_of(command).map(|spec| spec.revised.as_ref().filter(|_| is_revised(command)).unwrap_or(&spec.descriptor))
+    spec_of(command).map(|spec| &spec.descriptor)
 }
 
-/// Whether `version` or an earlier one has corrected the rules of a command.
+/// Whether a leader marks it as revised.
 #[inline]
-pub(in crate::machine) fn has_revision(command: &Command<'_>, version: FeatureVersion) -> bool {
-    spec_of(command).is_some_and(|spec| spec.revised.as_ref().is_some_and(|revised| revised.since <= version))
+pub(in crate::machine) fn has_revision(command: &Command<'_>) -> bool {
+    spec_of(command).is_some_and(|spec| spec.descriptor.has_revision)
 }
 
 /// Whether it is a logged write that may add to a collection.
 #[inline]
 pub(in crate::machine) fn grows(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| spec.grows) && command.module() < STRINGS_MODULE
-}
-
-/// Whether it has more arguments than a node below feature version 6 accepts.
-pub(in crate::machine) fn is_long(command: &Command<'_>) -> bool {
-    command.value.len() > ELEMENTS_MAX * size_of::<u32>()
-        && spec_of(command).is_some()
-        && Args::of(command).nth(ELEMENTS_MAX).is_some()
 }
 
 /// Whether it is an `XADD` that has yet to get the wall clock.
@@ -282,16 +273,10 @@ pub(in crate::machine) fn is_delivery(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| consumer_groups::DELIVERIES.contains(&spec.name))
 }
 
-/// Whether its entry states the most bytes that it may answer, from feature version 6.
+/// Whether its entry states the most bytes that it may answer.
 #[inline]
 pub(in crate::machine) fn takes_reply_limit(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| spec.takes_reply_limit)
-}
-
-/// Whether its `time` holds the reply limit below feature version 6.
-#[inline]
-pub(in crate::machine) fn takes_limit_in_time(command: &Command<'_>) -> bool {
-    spec_of(command).is_some_and(|spec| spec.pops && !spec.descriptor.needs_wall_clock)
 }
 
 /// Whether it is a quick read that depends on nothing but its key.
@@ -360,11 +345,6 @@ pub(in crate::machine) trait Steps {
     /// Whether there is memory to log a further write, and to build its value.
     fn affords(&self, _write_bytes: usize, _building_bytes: usize) -> bool {
         true
-    }
-
-    /// Whether the cluster knows the step that shares a value between keys.
-    fn shares_values(&self) -> bool {
-        false
     }
 
     /// Returns the Unix time that its writes get, if it has a clock.

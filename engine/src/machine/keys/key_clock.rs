@@ -6,7 +6,7 @@
 //!
 //! # Format
 //! In the log, an [`Op::Tick`] whose `number` is the origin and whose `time` is the downtime; in a snapshot, those two numbers.
-//! The tick's value is the clock before it, for readers of older entries. Both need feature version 3, and a clock that was never
+//! The tick's value is the clock before it, for readers of older entries. A clock that was never
 //! set is in neither. It enters the digest only through deadlines, so that a replay of the commands still gives that digest.
 
 use super::kv::Moment;

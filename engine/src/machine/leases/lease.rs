@@ -49,7 +49,7 @@ pub const NAME_BYTES_MAX: usize = 1024;
 pub const HOLDER_BYTES_MAX: usize = 128;
 
 /// The flags of a [`LeaseVerb::Grant`] of a session lease, whose name must have a hash tag. It lives in that slot and protects no
-/// key. Needs feature version 5.
+/// key.
 pub const GRANT_SESSION: Flags = Flags(9);
 
 /// A lease subcommand. The numbers are part of the log and wire format.

@@ -1,8 +1,7 @@
 //! The descriptors of the waiting list, and its module.
 
 use super::user::is_marked;
-use super::{PENDING_ID_BYTES_MAX, Pending, PendingQuestion, PendingVerb, Terms, sender_of, user_of};
-use crate::base::feature::FeatureVersion;
+use super::{PENDING_ID_BYTES_MAX, Pending, PendingQuestion, PendingVerb, sender_of};
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
@@ -28,12 +27,8 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
         Op::PendingInfo => &GET,
         _ => match PendingVerb::of(command)? {
             PendingVerb::Submit if sender_of(command).is_some() => &SUBMIT_AS_USER,
-            PendingVerb::Submit if Terms::is_authenticated(command.value) => {
-                &Descriptor { since: FeatureVersion::V5, ..SUBMIT }
-            }
             PendingVerb::Submit => &SUBMIT,
-            PendingVerb::Confirm if is_marked(command) => &Descriptor { since: FeatureVersion::V7, ..CONFIRM },
-            PendingVerb::Confirm if user_of(command).is_some() => &Descriptor { since: FeatureVersion::V5, ..CONFIRM },
+            PendingVerb::Confirm if is_marked(command) => &Descriptor { needs_upgrade: true, ..CONFIRM },
             PendingVerb::Confirm => &CONFIRM,
             PendingVerb::Cancel if sender_of(command).is_some() => {
                 &Descriptor { name: "waitlist.cancel", growth: |_| 0, ..SUBMIT_AS_USER }
@@ -52,7 +47,7 @@ const SUBMIT: Descriptor = Descriptor {
 };
 
 const SUBMIT_AS_USER: Descriptor = Descriptor {
-    since: FeatureVersion::V7,
+    needs_upgrade: true,
     // Another attempt may lack its sender, because nodes learn of a feature version at different times.
     request_digest: Some(|write| Command { number: 0, ..*write }.request_digest()),
     ..SUBMIT

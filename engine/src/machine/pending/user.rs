@@ -29,8 +29,7 @@ const OWN_NAME: i64 = 1 << 22;
 const HAS_SENDER: i64 = 0x7573_6572;
 
 impl Terms<'_> {
-    /// As [`encode`](Self::encode), for a request that accepts a party's response only from the user of that name. It needs
-    /// feature version 5.
+    /// As [`encode`](Self::encode), for a request that accepts a party's response only from the user of that name.
     pub fn encode_authenticated(&self, out: &mut Vec<u8>) {
         self.encode(out);
         push_item(out, b"");

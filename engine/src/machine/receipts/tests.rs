@@ -87,7 +87,9 @@ fn a_snapshot_without_receipts_is_that_of_a_state_that_never_had_any() {
         if forgets {
             state.forget_receipts();
         }
-        assert!(SnapshotSender::start().take(&mut state, (1 << 20, FeatureVersion::V3), &mut chunk).unwrap().is_last);
+        assert!(
+            SnapshotSender::start().take(&mut state, (1 << 20, FeatureVersion::LATEST), &mut chunk).unwrap().is_last
+        );
         chunk
     };
     let plain = chunk_of(Serial::NONE, false);

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::family_of;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
-use crate::machine::application::ApplicationId;
-use crate::machine::carried::Carried;
+use crate::machine::caller;
 use crate::machine::collections;
 use crate::machine::command::{Change, Command, CommandError, Flags, Op, count_items, items};
 use crate::machine::confirmed_mark;
@@ -16,7 +14,6 @@ use crate::machine::descriptor::{Access, Keys, Right};
 use crate::machine::extension::{Extension, evaluation, transaction};
 use crate::machine::keys::kv::digest_of_record;
 use crate::machine::leases::lease::LeaseVerb;
-use crate::machine::order::Position;
 use crate::machine::proposed;
 
 impl<'a> Command<'a> {
@@ -39,33 +36,25 @@ impl<'a> Command<'a> {
         if is_valid { Ok(()) } else { Err(CommandError::Items { op: self.op }) }
     }
 
-    /// Whether a cluster at `version` must refuse it, because some node may not understand it.
+    /// Whether a cluster at `version` must refuse this valid command, because some node may not understand it.
     #[inline]
     #[must_use]
     pub fn needs_upgrade(&self, version: FeatureVersion) -> bool {
-        version < FeatureVersion::LATEST && version < self.min_version()
+        version < FeatureVersion::V7 && self.needs_version_7()
     }
 
-    /// Returns the oldest feature version that has this valid command and every command nested in it.
+    /// Returns the oldest supported feature version that has this valid command.
     #[must_use]
     pub fn min_version(&self) -> FeatureVersion {
+        if self.needs_version_7() { FeatureVersion::V7 } else { FeatureVersion::V6 }
+    }
+
+    fn needs_version_7(&self) -> bool {
         let command = self.executed();
-        let is_revised = Extension::of(&command).is_some_and(|extension| extension.is_revised());
-        let own = command.descriptor().since.max(family_of(&command).since);
-        let id = Carried::request_of(self).and_then(ApplicationId::decode);
-        let own = if Position::of(self).is_some() { own.max(FeatureVersion::V6) } else { own };
-        let own = id.map_or(own, |id| own.max(id.min_version()));
-        let own = if crate::machine::caller::has_scope(self) { own.max(FeatureVersion::V7) } else { own };
-        let own = if is_revised { own.max(FeatureVersion::V3) } else { own };
-        let is_unlimited = Extension::of(&command).is_some_and(|extension| extension.is_unlimited());
-        let own = if is_unlimited || transaction::is_long(&command) { own.max(FeatureVersion::V5) } else { own };
-        let has_mark = Extension::of(&command)
-            .is_some_and(|it| it.is_identifying() || it.is_unwatched() || it.reply_limit().is_some());
-        let own = if has_mark || collections::is_long(&command) { own.max(FeatureVersion::V6) } else { own };
-        let has_optional_token = Extension::of(&command).is_some_and(|it| it.has_optional_token());
-        let own = if has_optional_token { own.max(FeatureVersion::V7) } else { own };
-        let of_nested = |it: Self| if database::is_listing(&it) { FeatureVersion::V4 } else { it.min_version() };
-        command.nested().map(of_nested).fold(own, Ord::max)
+        command.descriptor().needs_upgrade
+            || caller::has_scope(self)
+            || Extension::of(&command).is_some_and(|it| it.has_optional_token())
+            || command.nested().any(|nested| nested.needs_version_7())
     }
 
     /// Whether only a leader may append the command, such as an expiry.
@@ -377,6 +366,7 @@ impl<'a> Command<'a> {
 mod tests {
     use super::*;
     use crate::base::ids::EntryId;
+    use crate::machine::carried::Carried;
     use crate::machine::extension::Encoded;
     use crate::machine::extension::transaction::Transaction;
 

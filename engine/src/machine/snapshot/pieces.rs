@@ -13,8 +13,6 @@ use crate::base::feature::FeatureVersion;
 
 /// The length of a piece, in chunks of the configured size: 4 MiB by default.
 const PIECE_CHUNKS: usize = 256;
-/// Leaves room for the head of the message in a frame of 1 GiB.
-const WHOLE_BYTES_MAX: usize = (1 << 30) - 1024;
 
 /// A chunk that is being sent in pieces.
 #[derive(Debug, Hash)]
@@ -29,12 +27,10 @@ impl Pieces {
     pub(crate) fn divide(
         out: &mut Vec<u8>,
         start: usize,
-        (chunk_bytes, version): (usize, FeatureVersion),
+        (chunk_bytes, _version): (usize, FeatureVersion),
     ) -> Option<Self> {
         let piece_bytes = PIECE_CHUNKS * chunk_bytes;
-        // An older build rejects pieces, but no build accepts a frame above the limit.
-        let whole_bytes_max = if version >= FeatureVersion::V6 { piece_bytes } else { WHOLE_BYTES_MAX };
-        (out.len() - start > whole_bytes_max).then(|| {
+        (out.len() - start > piece_bytes).then(|| {
             let mut pieces = Self { chunk: out.split_off(start), piece_bytes, sent_bytes: 0 };
             pieces.push_next(out);
             out.shrink_to_fit();
@@ -83,12 +79,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_chunk_is_divided_from_version_6_and_put_together_again() {
+    fn a_long_chunk_is_divided_and_put_together_again() {
         for len in [257, 512, 1000] {
             let chunk: Vec<u8> = (0..=u8::MAX).cycle().take(len).collect();
             let mut out = [b"before", &chunk[..]].concat();
-            assert!(Pieces::divide(&mut out, 6, (1, FeatureVersion::V5)).is_none());
-            let mut pieces = Pieces::divide(&mut out, 6, (1, FeatureVersion::V6)).unwrap();
+            let mut pieces = Pieces::divide(&mut out, 6, (1, FeatureVersion::LATEST)).unwrap();
             let (mut assembly, mut piece, mut is_last) = (Assembly::default(), out.split_off(6), false);
             while !is_last {
                 assert_eq!((piece.len(), assembly.add(&piece, false).unwrap().len()), (257, 0));

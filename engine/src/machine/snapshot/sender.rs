@@ -68,10 +68,10 @@ impl SnapshotSender {
     pub(crate) fn take(
         &mut self,
         state: &mut State,
-        (wanted_bytes, version): (usize, FeatureVersion),
+        (wanted_bytes, _version): (usize, FeatureVersion),
         out: &mut Vec<u8>,
     ) -> Result<Taken, Damaged> {
-        let taken = self.encode(state, (wanted_bytes, version), out)?;
+        let taken = self.encode(state, wanted_bytes, out)?;
         if let Some((key, copy)) = &self.value
             && core::mem::take(&mut self.is_value_new)
         {
@@ -87,21 +87,14 @@ impl SnapshotSender {
         Ok(taken)
     }
 
-    /// As [`SnapshotSender::take`], without registering new pre-copies. There are none below version 3.
-    pub(super) fn encode(
-        &mut self,
-        state: &State,
-        (wanted_bytes, version): (usize, FeatureVersion),
-        out: &mut Vec<u8>,
-    ) -> Result<Taken, Damaged> {
+    /// As [`SnapshotSender::take`], without registering new pre-copies.
+    pub(super) fn encode(&mut self, state: &State, wanted_bytes: usize, out: &mut Vec<u8>) -> Result<Taken, Damaged> {
         if state.key_clock().is_set() {
             out.push(KEY_CLOCK);
             state.key_clock().encode(out);
         }
-        let may_divide = version >= FeatureVersion::V3;
-        let whole_bytes_max = if may_divide { wanted_bytes } else { usize::MAX };
         let (start, extra_bytes) = (out.len(), self.allowance.bytes());
-        let mut chunk = Chunk { free_bytes: start, out, wanted_bytes, extra_bytes, whole_bytes_max, may_divide };
+        let mut chunk = Chunk { free_bytes: start, out, wanted_bytes, extra_bytes };
         for slot in (self.cursor.next_slot(state.slots())..=state.slots().last.0).map(Slot) {
             if !self.push_slot(state, slot, &mut chunk).map_err(|Changed| Damaged)? || chunk.room() == 0 {
                 self.allowance.record_chunk(chunk.out.len() - start);
@@ -148,11 +141,9 @@ impl SnapshotSender {
     fn push_parts(&mut self, state: &State, slot: Slot, chunk: &mut Chunk<'_>) -> Result<bool, Changed> {
         let mut sections = Vec::new();
         if self.records.is_none() {
-            if chunk.may_divide {
-                sections.extend(state.divisible_tables().flat_map(|table| table.sections(slot)));
-            }
+            sections.extend(state.divisible_tables().flat_map(|table| table.sections(slot)));
             let bytes = state.divisible_tables().map(|table| table.slot_bytes(slot));
-            if sections.is_empty() && bytes.sum::<usize>() <= chunk.whole_bytes_max {
+            if sections.is_empty() && bytes.sum::<usize>() <= chunk.wanted_bytes {
                 return Ok(true);
             }
         }
@@ -242,7 +233,7 @@ impl SnapshotSender {
             Value::Hash(_) => (HASH, None),
             Value::Collection(collection) => (COLLECTION, Some(collection.kind() as u8)),
         };
-        if item.divisible().is_some() && item.value().len_bytes() > chunk.whole_bytes_max {
+        if item.divisible().is_some() && item.value().len_bytes() > chunk.wanted_bytes {
             chunk.out.extend([VALUE_BEGIN, tag].into_iter().chain(kind));
             push_item(chunk.out, item.key());
             self.is_value_new = true;
@@ -293,13 +284,10 @@ struct Chunk<'a> {
     out: &'a mut Vec<u8>,
     /// The bytes of `out` that precede the chunk or were paid with credit.
     free_bytes: usize,
+    /// A larger value, or a slot's records that are larger together, are sent in steps.
     wanted_bytes: usize,
     /// The [`Allowance`], which comes on top.
     extra_bytes: usize,
-    /// A larger value, or a slot's records that are larger together, are sent in steps.
-    whole_bytes_max: usize,
-    /// Whether the receiver knows steps. A record with sections then always comes in them.
-    may_divide: bool,
 }
 
 impl Chunk<'_> {

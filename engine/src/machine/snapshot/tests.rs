@@ -3,6 +3,7 @@ use core::time::Duration;
 use fastrand::Rng;
 
 use super::*;
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, Epoch, LogIndex};
 use crate::machine::answer::AnswerSink;
 use crate::machine::application::{ApplicationId, Contents};
@@ -78,7 +79,7 @@ impl Pair {
     /// Returns the chunk, and whether it is the last one.
     fn send(&mut self, bytes: usize) -> (Vec<u8>, bool) {
         let mut chunk = Vec::new();
-        let is_last = self.sender.take(&mut self.source, (bytes, FeatureVersion::V3), &mut chunk).unwrap().is_last;
+        let is_last = self.sender.take(&mut self.source, (bytes, FeatureVersion::LATEST), &mut chunk).unwrap().is_last;
         assert_eq!(self.copy.install(&chunk, is_last), Ok(()));
         (chunk, is_last)
     }
@@ -187,10 +188,11 @@ fn no_chunk_holds_a_whole_hash_stream_or_table() {
     }
     assert!(pair.finish(1_000, |_, _| ()) < 1_500);
 
-    // Earlier releases must be able to read it.
-    let mut chunk = Vec::new();
-    SnapshotSender::start().take(&mut pair.source, (1_000, FeatureVersion::V2), &mut chunk).unwrap();
-    assert!(chunk[0] == HASH && chunk.len() > 300_000);
+    // An undivided snapshot, as earlier releases have stored it, installs too.
+    (pair.copy, pair.sender) = (State::uncovered(SLOTS), SnapshotSender::start());
+    let (chunk, is_last) = pair.send(usize::MAX);
+    assert!(is_last && chunk[0] == HASH && chunk.len() > 300_000);
+    pair.assert_equal();
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::base::time::nanos;
 use crate::machine::answer::Answer;
 use crate::machine::idempotency::request::SESSION_NS;
 use crate::machine::leases::lease::{LEASE_TTL_MIN, LeaseVerb};
-use crate::machine::snapshot::{Damaged, SnapshotCursor, SnapshotSender};
+use crate::machine::snapshot::{Damaged, SnapshotSender};
 
 fn empty() -> State {
     State::new(SlotMap::new(1).expect("one partition").slots_of(GroupId(0)))
@@ -20,6 +20,11 @@ fn empty() -> State {
 
 fn id(index: u64) -> EntryId {
     EntryId { epoch: Epoch(1), index: LogIndex(index) }
+}
+
+/// Appends a chunk, and returns whether it is the last one.
+fn take(sender: &mut SnapshotSender, state: &mut State, bytes: usize, out: &mut Vec<u8>) -> Result<bool, Damaged> {
+    sender.take(state, (bytes, FeatureVersion::LATEST), out).map(|taken| taken.is_last)
 }
 
 #[test]
@@ -30,9 +35,9 @@ fn what_memory_has_changed_is_given_to_nobody() {
         let command = Command { value: b"value", ..Command::new(Op::Set, key.as_bytes()) };
         state.apply(id(1 + number), slot_of(b"slot"), LogTime(0), &command, &mut AnswerSink::discard());
     }
-    assert_eq!(SnapshotCursor::start().take(&state, usize::MAX, &mut Vec::new()), Ok(true));
+    assert_eq!(take(&mut SnapshotSender::start(), &mut state, usize::MAX, &mut Vec::new()), Ok(true));
     assert!(state.corrupt(b"{slot}7", Damage::Byte));
-    assert_eq!(SnapshotCursor::start().take(&state, usize::MAX, &mut Vec::new()), Err(Damaged));
+    assert_eq!(take(&mut SnapshotSender::start(), &mut state, usize::MAX, &mut Vec::new()), Err(Damaged));
 }
 
 /// What a replica lacks of a slot is sent at once, and so is a key: neither must become so long that no message takes it.
@@ -85,8 +90,8 @@ fn a_copy_notes_what_its_source_notes() {
     for (index, command) in [(1, Command::new(Op::Set, b"{slot}a")), (2, hash)] {
         source.apply(id(index), slot, LogTime(0), &command, &mut AnswerSink::discard());
     }
-    let (mut copy, mut cursor, mut chunk) = (State::uncovered(source.slots()), SnapshotCursor::start(), Vec::new());
-    assert_eq!(cursor.take(&source, 1, &mut chunk), Ok(false));
+    let (mut copy, mut sender, mut chunk) = (State::uncovered(source.slots()), SnapshotSender::start(), Vec::new());
+    assert_eq!(take(&mut sender, &mut source, 1, &mut chunk), Ok(false));
     assert_eq!(copy.install(&chunk, false), Ok(()));
     // An error for whoever has the hash.
     let mut increment = Vec::new();
@@ -96,7 +101,7 @@ fn a_copy_notes_what_its_source_notes() {
         state.apply(id(3), slot, LogTime(0), &numbered, &mut AnswerSink::discard());
     }
     chunk.clear();
-    assert_eq!(cursor.take(&source, usize::MAX, &mut chunk), Ok(true));
+    assert_eq!(take(&mut sender, &mut source, usize::MAX, &mut chunk), Ok(true));
     assert_eq!(copy.install(&chunk, true), Ok(()));
     assert_eq!(copy.digest(), source.digest());
 }
@@ -273,7 +278,6 @@ proptest! {
         during in prop::collection::vec(any_write(), 0..60),
         chunk_bytes in 1_usize..200,
         writes_per_chunk in 0_usize..5,
-        chunks_before_upgrade in prop_oneof![Just(0_usize), 0_usize..10, Just(usize::MAX)],
     ) {
         let mut source = empty();
         let mut index = 0;
@@ -296,7 +300,7 @@ proptest! {
         let mut copy = State::uncovered(source.slots());
         let mut sender = SnapshotSender::start();
         let mut during = during.iter();
-        for sent in 0.. {
+        loop {
             for bytes in during.by_ref().take(writes_per_chunk) {
                 run(&mut [&mut source, &mut copy], bytes);
                 // Whatever is written while the scrub goes on, it finds nothing.
@@ -304,8 +308,7 @@ proptest! {
                 prop_assert_ne!(copy.scrub(&mut 2), Scrubbed::Damaged);
             }
             let mut chunk = Vec::new();
-            let version = if sent < chunks_before_upgrade { FeatureVersion::V2 } else { FeatureVersion::V3 };
-            let is_last = sender.take(&mut source, (chunk_bytes, version), &mut chunk).expect("no damage").is_last;
+            let is_last = take(&mut sender, &mut source, chunk_bytes, &mut chunk).expect("no damage");
             prop_assert_eq!(copy.install(&chunk, is_last), Ok(()));
             copy.check();
             if is_last {

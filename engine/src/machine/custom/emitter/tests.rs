@@ -3,8 +3,9 @@ use crate::base::ids::{EntryId, Epoch};
 use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
+use crate::machine::command::{NUMBER_AT, TIME_AT, edit_each};
 use crate::machine::custom::{Call, Context, EVENT_BYTES_MAX, Machine, Machines, OutputStream, RestoreError};
-use crate::machine::extension::revise_collections;
+use crate::machine::extension::{IDENTIFYING, REVISED, UNLIMITED, revise_collections};
 use crate::machine::snapshot::SnapshotSender;
 use crate::machine::state::State;
 
@@ -68,12 +69,9 @@ fn call(state: &mut State, input: &[u8]) -> String {
     apply(state, Call::new(KEY, "echo", input).encode().with_time(1).as_bytes())
 }
 
-/// Returns the entries that a new leader would append, without the marks of any feature version.
+/// Returns the entries that a new leader would append.
 fn entries(state: &State, entry_bytes_max: usize) -> Vec<Vec<u8>> {
-    entries_at(FeatureVersion::V3, state, entry_bytes_max)
-}
-
-fn entries_at(feature_version: FeatureVersion, state: &State, entry_bytes_max: usize) -> Vec<Vec<u8>> {
+    let feature_version = FeatureVersion::LATEST;
     let scope = EmitScope { instances: state.module(), keys: state.keys(), entry_bytes_max, feature_version };
     let (mut emitter, mut entry, mut all) = (Emitter::default(), Vec::new(), Vec::new());
     while emitter.next_entry(scope, &mut entry).is_some() {
@@ -82,6 +80,14 @@ fn entries_at(feature_version: FeatureVersion, state: &State, entry_bytes_max: u
         all.push(entry.clone());
     }
     all
+}
+
+/// Clears these marks in the adds of an entry.
+fn clear_marks(entry: &mut [u8], marks: i64) {
+    edit_each(entry, &mut |bytes| {
+        let number = Command::decode(bytes).unwrap().number & !marks;
+        bytes[NUMBER_AT..TIME_AT].copy_from_slice(&number.to_le_bytes());
+    });
 }
 
 /// Returns the last id of the stream.
@@ -117,15 +123,15 @@ fn a_replica_with_other_events_gets_the_leaders_stream_and_a_fault() {
     assert!(call(&mut odd, b"b").contains("not deterministic"));
 }
 
-/// Only the adds of a revised entry are applied as a run.
+/// Only unlimited adds are applied as a run.
 #[test]
 fn a_run_of_events_has_the_effect_of_single_ones() {
     for count in [2, 3, 5, 200] {
-        let [single, run] = [FeatureVersion::V3, FeatureVersion::V5].map(|version| {
+        let [single, run] = [UNLIMITED, 0].map(|missing| {
             let mut state = replica::<SHORT>(State::new);
             (0..count).for_each(|len| _ = call(&mut state, &vec![0; len % 50]));
             let mut entry = entries(&state, 1 << 20).remove(0);
-            revise_collections(&mut entry, version);
+            clear_marks(&mut entry, missing);
             apply(&mut state, &entry);
             state.check();
             (state.digest(), state.used_bytes(), state.entry_details().side_effects.clone())
@@ -138,12 +144,12 @@ fn a_run_of_events_has_the_effect_of_single_ones() {
 fn adds_have_the_marks_that_those_of_a_client_would_get() {
     let mut state = replica::<0>(State::new);
     (0..12).for_each(|len| _ = call(&mut state, &vec![0; len]));
-    for version in [FeatureVersion::V5, FeatureVersion::LATEST] {
-        let mut revised = entries(&state, 1 << 20);
-        assert_ne!(entries_at(version, &state, 1 << 20), revised);
-        revise_collections(&mut revised[0], version);
-        assert_eq!(entries_at(version, &state, 1 << 20), revised);
-    }
+    let logged = entries(&state, 1 << 20).remove(0);
+    let mut sent = logged.clone();
+    clear_marks(&mut sent, REVISED | UNLIMITED | IDENTIFYING);
+    assert_ne!(sent, logged);
+    revise_collections(&mut sent, FeatureVersion::LATEST);
+    assert_eq!(sent, logged);
 }
 
 #[test]

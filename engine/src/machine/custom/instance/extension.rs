@@ -1,4 +1,4 @@
-//! The state that an instance has gained with feature version 5.
+//! The optional state of an instance, which is encoded behind its head.
 
 use serde::{Deserialize, Serialize};
 

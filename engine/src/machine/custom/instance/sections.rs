@@ -1,4 +1,4 @@
-//! How a large instance with [maps](crate::machine::custom::Map) is copied in parts. Needs feature version 6.
+//! How a large instance with [maps](crate::machine::custom::Map) is copied in parts.
 //!
 //! A copy gets the instance's *head*, which is all but its [sections](crate::machine::custom::map::section), then the pages and
 //! changed items of those, and at last the head again. The receiver runs no input on it until then.

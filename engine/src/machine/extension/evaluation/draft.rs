@@ -42,14 +42,11 @@ use crate::protocol::entry::LARGE_COPIES;
 const CROSS_SLOT: &str = "CROSSSLOT the script used a key of another slot, so nothing was done; give its keys one hash tag, as \
     in {user1}:name";
 const TOO_LARGE: &str = "ERR the writes and the reply do not fit one log entry (64 MiB; four times limits.value_max for \
-    messages, a reply with a request id, or below feature version 5), so nothing was done; do less at a time";
+    messages or a reply with a request id), so nothing was done; do less at a time";
 const TOO_SLOW: &str = "ERR the transaction took more than twice limits.script_time, so nothing was done; split it";
 const REPLY_TOO_LONG: &str = "ERR the reply does not fit limits.output_max, so nothing was done; read less at a time";
 const OUT_OF_MEMORY: &str = "OOM the writes do not fit node.memory_max, so nothing was done; delete keys or add memory";
 const TOO_MANY_KEYS: &str = "ERR the slot has more than 131072 keys that begin like the pattern, too many for KEYS in a script or transaction, so nothing was done; use SCAN";
-const NEEDS_UPGRADE: &str = "ERR in a script, this command needs feature version 4; run `quorate upgrade finalize`";
-const LONG_NEEDS_UPGRADE: &str =
-    "ERR a command with so many arguments needs feature version 6; run `quorate upgrade finalize`";
 const UNDECLARED: &str = "ERR the script used a key that matches sink.read_through and is not in memory, so nothing was done; \
     declare it in KEYS";
 /// The time of a call whose cost is not estimated.
@@ -169,9 +166,9 @@ impl Evaluated {
         self.writes.is_empty() && self.messages.is_empty() && !self.is_recorded
     }
 
-    /// Whether its entry holds its messages. Otherwise only the leader has them.
-    pub(crate) fn logs_messages(&self, version: FeatureVersion) -> bool {
-        !self.messages.is_empty() && version >= FeatureVersion::V5
+    /// Whether its entry holds messages.
+    pub(crate) fn logs_messages(&self, _version: FeatureVersion) -> bool {
+        !self.messages.is_empty()
     }
 
     /// Returns the bytes to reserve for its [encoded](Evaluated::encode) effects.
@@ -180,13 +177,12 @@ impl Evaluated {
     }
 
     /// Returns the command to log for `request`. `effects` is an empty buffer.
-    pub(crate) fn encode(&self, request: &Command<'_>, version: FeatureVersion, mut effects: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn encode(&self, request: &Command<'_>, _version: FeatureVersion, mut effects: Vec<u8>) -> Vec<u8> {
         let (Carried { request: id, .. }, command) = unwrapped(request);
         let digest = if self.is_recorded { command.request_digest() } else { 0 };
         let arguments: [&[u8]; 3] = [&digest.to_le_bytes(), &self.reply, &self.messages];
-        let len = if self.logs_messages(version) { 3 } else { 2 };
-        let overestimate = (version >= FeatureVersion::V6).then_some(self.overestimate);
-        encode_effects(&command, (&arguments[..len], &self.writes), overestimate, &mut effects);
+        let len = if self.messages.is_empty() { 2 } else { 3 };
+        encode_effects(&command, (&arguments[..len], &self.writes), self.overestimate, &mut effects);
         if !self.is_recorded {
             return effects;
         }
@@ -512,22 +508,19 @@ impl Evaluation<'_> {
             let buffer = core::mem::take(&mut self.draft.stamped);
             let mut stamped = self.stamped(command, buffer);
             if command.is_extension() {
-                let bytes_max = if self.scope.version < FeatureVersion::V6 {
-                    self.reply_room_bytes() / 2
-                } else if collections::is_delivery(command) {
+                let bytes_max = if collections::is_delivery(command) {
                     (self.scope.limits.answer_bytes / 2).min(answer.room_bytes())
                 } else {
                     self.popped_bytes_max(answer)
                 };
-                set_reply_limit(&mut stamped, self.scope.version, bytes_max);
+                set_reply_limit(&mut stamped, bytes_max);
                 revise_collections(&mut stamped, self.scope.version);
             }
             self.execute(&stamped, answer);
             if stamped.capacity() <= KEPT_BYTES_MAX {
                 self.draft.stamped = stamped;
             }
-        } else if self.scope.version >= FeatureVersion::V4
-            && let Some(label) = key_events::label(command, items(&self.result.writes[start..]).count())
+        } else if let Some(label) = key_events::label(command, items(&self.result.writes[start..]).count())
             && size_of::<u32>() + label.as_bytes().len() <= self.room_bytes()
         {
             push_item(&mut self.result.writes, label.as_bytes());
@@ -733,10 +726,6 @@ impl Steps for Evaluation<'_> {
             || entry_bytes * LARGE_COPIES + building_bytes <= limits.working_bytes
     }
 
-    fn shares_values(&self) -> bool {
-        self.scope.version >= FeatureVersion::V5
-    }
-
     fn reply_room_bytes(&self) -> usize {
         self.room_bytes().min(self.scope.limits.reply_bytes.saturating_sub(self.result.messages.len()))
     }
@@ -783,14 +772,9 @@ impl Calls for Evaluation<'_> {
         const ANSWER_BYTES_MAX: usize = 4 << 20;
         let (mut answer, bytes_max) =
             (AnswerSink::into(answer), ANSWER_BYTES_MAX.max(2 * self.scope.limits.value_bytes));
-        let version = self.scope.version;
         let is_wide = is_listing(command) || database::is_whole(command);
         if !(Transaction::accepts(command) || is_wide) || is_script(command) {
             answer.error(NOT_ALLOWED);
-        } else if version < FeatureVersion::V4 && (is_wide || command.min_version() >= FeatureVersion::V4) {
-            answer.error(NEEDS_UPGRADE);
-        } else if version < FeatureVersion::V6 && collections::is_long(command) {
-            answer.error(LONG_NEEDS_UPGRADE);
         } else if self.abort.is_none() && !answer.try_within(bytes_max, |answer| self.run_one(command, answer)) {
             self.abort("ERR a reply within the script is longer than 4 MiB, so nothing was done; read less at a time");
         }

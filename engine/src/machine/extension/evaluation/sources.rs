@@ -49,7 +49,7 @@ impl Sources {
         matches!(Kind::of(command), Some((Kind::Abridged, _)))
     }
 
-    /// Returns the command to send for an encoded request. It needs feature version 4, and must be sent.
+    /// Returns the command to send for an encoded request. It must be sent.
     ///
     /// # Panics
     /// If `request` is not a command.

@@ -23,7 +23,7 @@ use crate::machine::command::{Command, Op};
 pub(super) const MARKER: u8 = 1;
 /// Older releases ignore the value of [`Op::SessionTime`].
 const WANTED: &[u8] = b"lanes";
-/// A suffix at or below this one offers positions. It is lower than any suffix at feature version 5.
+/// A suffix at or below this one offers positions. A higher negative one offers only lanes.
 const ORDER_OFFERED: i64 = -(1 << 33);
 
 /// Encodes the id of a lane's write. `name` has 1 to 64 bytes, and is unique in the slot. It must be hard to guess,
@@ -46,14 +46,8 @@ pub fn open_session(key: &[u8]) -> Command<'_> {
 
 /// Returns the number that a leader puts at the end of a session's name. A negative one offers lanes, and one of
 /// [`ORDER_OFFERED`] or less offers positions too.
-pub(crate) fn session_suffix(command: &Command<'_>, group: i64, version: FeatureVersion) -> i64 {
-    if command.value != WANTED || version < FeatureVersion::V5 {
-        group
-    } else if version < FeatureVersion::V6 {
-        -1 - group
-    } else {
-        ORDER_OFFERED - group
-    }
+pub(crate) fn session_suffix(command: &Command<'_>, group: i64, _version: FeatureVersion) -> i64 {
+    if command.value == WANTED { ORDER_OFFERED - group } else { group }
 }
 
 /// Whether the reply to [`open_session`] says that the cluster has lanes.
@@ -134,21 +128,15 @@ mod tests {
     }
 
     #[test]
-    fn lanes_are_offered_on_request_from_feature_version_5() {
-        assert_eq!(Command::check(&write(b"a", 1, 9)).unwrap().min_version(), FeatureVersion::V5);
-        for (command, version, expected) in [
-            (open_session(b"k"), FeatureVersion::V6, true),
-            (open_session(b"k"), FeatureVersion::V5, true),
-            (open_session(b"k"), FeatureVersion::V4, false),
-            (Command::new(Op::SessionTime, b"k"), FeatureVersion::V5, false),
-        ] {
+    fn lanes_and_positions_are_offered_on_request() {
+        for (command, expected) in [(open_session(b"k"), true), (Command::new(Op::SessionTime, b"k"), false)] {
             for group in [0, 70] {
-                let command = Command { number: session_suffix(&command, group, version), ..command };
+                let command = Command { number: session_suffix(&command, group, FeatureVersion::LATEST), ..command };
                 let mut reply = Vec::new();
                 Replica::new().state.apply(ENTRY, Slot(0), LogTime(0), &command, &mut AnswerSink::into(&mut reply));
                 let Some((Answer::Bulk(session), _)) = Answer::read(&reply) else { panic!("{reply:?}") };
                 assert_eq!(is_offered(session), expected);
-                assert_eq!(offers_order(session), version >= FeatureVersion::V6);
+                assert_eq!(offers_order(session), expected);
             }
         }
     }

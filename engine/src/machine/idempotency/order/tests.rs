@@ -113,10 +113,9 @@ fn a_write_that_waits_for_a_database_keeps_its_place() {
 }
 
 #[test]
-fn a_position_needs_feature_version_6_and_all_its_bytes() {
+fn a_position_needs_all_its_bytes() {
     let write = increment(position(1, 0), None);
     let write = Command::check(&write).unwrap();
-    assert_eq!(write.min_version(), FeatureVersion::V6);
     assert!(Command { key: &write.key[1..], ..write }.validate().is_err());
 }
 

@@ -27,7 +27,7 @@ const ANN_BEFORE: Sender = (Some("ann"), FeatureVersion::V6);
 fn run(state: &mut State, (user, version): Sender, command: &Command<'_>) -> String {
     let logged = attribute(command, user, version);
     let command = logged.as_deref().map_or(*command, |bytes| Command::check(bytes).unwrap());
-    assert!(command.min_version() <= version);
+    assert!(!command.needs_upgrade(version));
     let (id, mut answer) = (EntryId { epoch: Epoch(1), index: LogIndex(1) }, Vec::new());
     state.apply(id, slot_of(command.routing_key()), LogTime(0), &command, &mut AnswerSink::into(&mut answer));
     let (answer, _) = Answer::read(&answer).unwrap();

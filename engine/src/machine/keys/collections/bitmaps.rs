@@ -13,7 +13,6 @@ use super::algebra::STORES;
 use super::args::{Args, SYNTAX};
 use super::spec::Spec;
 use super::{Outcome, Source, Steps, Target, is_revised, moves, text_in};
-use crate::base::feature::FeatureVersion;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
 use crate::machine::descriptor::Layout;
@@ -21,12 +20,12 @@ use crate::machine::keys::kv::KEY_OVERHEAD_BYTES;
 use crate::machine::keys::strings::{STRING_BYTES_MAX, TOO_LONG, parse_integer};
 
 pub(super) const SPECS: &[Spec] = &[
-    Spec::write("setbit", set).reveals().grows(growth).operands(&["offset", "bit"]).revised_in(FeatureVersion::V5),
+    Spec::write("setbit", set).reveals().grows(growth).operands(&["offset", "bit"]).revised(),
     Spec::read("getbit", get),
     Spec::read("bitcount", count).costs(scan_cost),
     Spec::read("bitpos", find).costs(scan_cost),
     Spec::evaluated("bitop", STORES, combine).keys(Layout::AllButFirst).costs(scan_cost),
-    Spec::write("bitfield", fields::write).reveals().grows(growth).event("setbit").revised_in(FeatureVersion::V5),
+    Spec::write("bitfield", fields::write).reveals().grows(growth).event("setbit").revised(),
     Spec::read("bitfield_ro", fields::read),
 ];
 

@@ -24,7 +24,6 @@ use super::spec::Spec;
 use super::streams::records::{Counters, Stream};
 use super::streams::{KIND, StreamId};
 use super::{Outcome, Source, build, spec_of};
-use crate::base::feature::FeatureVersion;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, count_items};
 use crate::machine::extension::Encoded;
@@ -35,7 +34,6 @@ pub(super) const SPEC: Spec = {
     let mut spec = Spec::read(NAME, read).internal();
     // The name under which permissions are checked.
     spec.descriptor.name = "xread";
-    spec.descriptor.since = FeatureVersion::V5;
     spec.descriptor.blocks = true;
     spec.descriptor.is_valid = Some(is_valid);
     spec

@@ -1,13 +1,12 @@
 //! Names the changes of an entry as Redis's keyspace notifications do.
 //!
 //! A write has up to two events for a key, of which the second may depend on its [`SideEffect`]. The steps of an evaluated command
-//! would have their own names, so from feature version 4 the leader logs a *label* behind those of `SPOP`, `RENAME` and the like.
+//! would have their own names, so the leader logs a *label* behind those of `SPOP`, `RENAME` and the like.
 //! It holds the command's name and its number of steps, and changes nothing.
 
 use super::args::Args;
 use super::spec::Spec;
 use super::{build, id_of, is_write, sorted_sets, spec_of};
-use crate::base::feature::FeatureVersion;
 use crate::machine::command::{Change, Command, Flags, Op};
 use crate::machine::descriptor::Keys;
 use crate::machine::extension::{Encoded, evaluation};
@@ -15,7 +14,7 @@ use crate::machine::keys::history::SideEffect;
 
 pub(super) const LABEL: Spec = {
     let mut spec = Spec::write("label", |_, _, _| Ok(())).internal();
-    (spec.descriptor.keys, spec.descriptor.since) = (Keys::None, FeatureVersion::V4);
+    spec.descriptor.keys = Keys::None;
     spec
 };
 

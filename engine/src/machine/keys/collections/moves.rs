@@ -60,8 +60,7 @@ const SET_IF_ABSENT: Spec = {
 /// The most elements that one command stores as a whole. The leader, and then every replica, builds the key in one turn.
 const STORED_MAX: usize = 1 << 20;
 const TOO_MANY: &str = "ERR the destination would have more than 1048576 elements; copy them in parts";
-const TOO_LARGE: &str = "ERR the value does not fit one log entry (64 MiB; below feature version 5, four \
-    times limits.value_max); copy it in parts";
+const TOO_LARGE: &str = "ERR the value does not fit one log entry (64 MiB); copy it in parts";
 /// The most elements of a blocking pop. One command must be able to give them back, with their scores.
 const BLOCKING_POP_MAX: usize = 65_000;
 
@@ -141,7 +140,7 @@ fn copy_cost(source: Source<'_>) -> usize {
     // The next write to a shared hash copies its list of pages.
     let pages_ns = if matches!(item.value(), Value::Hash(_)) { item.value().len_bytes() / 32 } else { 0 };
     let count = element_count(item);
-    // A larger value is shared, from feature version 5.
+    // A larger value is shared.
     if count > sharing::LOGGED_FIELDS_MAX { pages_ns } else { pages_ns.max(count * MEMBER_NS) }
 }
 
@@ -152,7 +151,7 @@ fn copy_key(steps: &mut dyn Steps, from: &[u8], to: &[u8], original: Original) -
         let (time, number) = (steps.remaining_ns(deadline), steps.keys().deadline_name(slot_of(from), from, deadline));
         Command { flags: Flags::TTL, time, number, ..Command::new(Op::Expire, to) }
     });
-    if steps.shares_values() && sharing::is_large(item, steps.room_bytes()) {
+    if sharing::is_large(item, steps.room_bytes()) {
         let step = sharing::step(item, to, original);
         steps.write(&step.command())?;
         return expire.map_or(Ok(()), |expire| steps.write(&expire).map(drop));

@@ -6,7 +6,6 @@
 use super::args::{Args, SYNTAX};
 use super::spec::Spec;
 use super::{Outcome, Target, build, spec_of};
-use crate::base::feature::FeatureVersion;
 use crate::base::slots::slot_of;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
@@ -14,11 +13,8 @@ use crate::machine::descriptor::Emit;
 use crate::machine::extension::Encoded;
 use crate::machine::keys::kv::{Item, KEY_OVERHEAD_BYTES, Value};
 
-pub(super) const SHARE: Spec = {
-    let mut spec = Spec::write("share", share).grows(reserved_bytes).event("restore").records(emit_type).internal();
-    spec.descriptor.since = FeatureVersion::V5;
-    spec
-};
+pub(super) const SHARE: Spec =
+    Spec::write("share", share).grows(reserved_bytes).event("restore").records(emit_type).internal();
 
 /// A smaller collection is logged whole, which never makes a snapshot send a key twice.
 const LOGGED_BYTES_MAX: usize = 4 << 10;

@@ -4,7 +4,6 @@ use super::args::Args;
 use super::long_write::{Listed, Plan};
 use super::waiting::Blocking;
 use super::{ARGUMENTS_MAX, ELEMENTS_MAX, Outcome, Source, Steps, Target, apply, read, spec_of};
-use crate::base::feature::FeatureVersion;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, count_items};
 use crate::machine::descriptor::{Access, Descriptor, Emit, INTERNAL, Keys, Layout, NamedKeys, Right, Run};
@@ -14,8 +13,6 @@ use crate::machine::keys::kv::{KEY_OVERHEAD_BYTES, RECORD_BYTES};
 pub(super) struct Spec {
     pub(super) name: &'static str,
     pub(super) descriptor: Descriptor,
-    /// That of an entry which the leader has marked as [revised](crate::machine::extension).
-    pub(super) revised: Option<Descriptor>,
     pub(super) handler: Handler,
     pub(super) grows: bool,
     pub(super) pops: bool,
@@ -56,7 +53,6 @@ impl Spec {
         Self {
             name,
             descriptor,
-            revised: None,
             handler,
             grows: false,
             pops: false,
@@ -185,14 +181,10 @@ impl Spec {
         self
     }
 
-    /// Feature version 4 has corrected its rules. Call this last.
-    pub(super) const fn revised(self) -> Self {
-        self.revised_in(FeatureVersion::V4)
-    }
-
-    /// As [`Spec::revised`], for any feature version.
-    pub(super) const fn revised_in(self, since: FeatureVersion) -> Self {
-        Self { revised: Some(Descriptor { since, has_revision: true, ..self.descriptor }), ..self }
+    /// Marks a command that has [earlier rules](crate::machine::legacy).
+    pub(super) const fn revised(mut self) -> Self {
+        self.descriptor.has_revision = true;
+        self
     }
 
     /// No client sends it. A write is a step of an evaluated command.

@@ -7,15 +7,12 @@ use crate::base::slots::SlotRange;
 use crate::base::time::LogTime;
 use crate::machine::answer::Answer;
 use crate::machine::extension::revise_collections;
-use crate::machine::extension::transaction::Transaction;
 use crate::machine::keys::kv::{PAGES_VISITED, push_record};
 use crate::machine::snapshot::SnapshotSender;
 use crate::machine::state::State;
 use streams::StreamId;
 use streams::records::{Pending, Stream};
 
-const V3: FeatureVersion = FeatureVersion::V3;
-const V4: FeatureVersion = FeatureVersion::V4;
 const MOMENT: Moment = Moment { time: LogTime(0) };
 
 pub(super) fn store() -> Kv {
@@ -27,12 +24,11 @@ pub(super) fn encode(line: &str) -> Encoded {
     build(words.next().unwrap(), words.map(str::as_bytes))
 }
 
-/// Runs a command as a leader at `version` logs it. Returns its answer, or the text of its error.
-fn execute(keys: &mut Kv, version: FeatureVersion, command: &Encoded) -> Result<Vec<u8>, String> {
+/// Runs a command as a leader logs it. Returns its answer, or the text of its error.
+fn execute(keys: &mut Kv, command: &Encoded) -> Result<Vec<u8>, String> {
     let (mut bytes, mut answer) = (command.as_bytes().to_vec(), Vec::new());
-    revise_collections(&mut bytes, version);
+    revise_collections(&mut bytes, FeatureVersion::LATEST);
     let command = Command::check(&bytes).unwrap();
-    assert!(command.min_version() <= version);
     if command.op.is_write() {
         keys.apply_in(slot_of(b"s"), MOMENT, &command, &mut AnswerSink::into(&mut answer));
     } else {
@@ -45,7 +41,7 @@ fn execute(keys: &mut Kv, version: FeatureVersion, command: &Encoded) -> Result<
 }
 
 pub(super) fn run(keys: &mut Kv, line: &str) -> Result<Vec<u8>, String> {
-    execute(keys, V4, &encode(line))
+    execute(keys, &encode(line))
 }
 
 /// Returns a stream whose first `count` entries are pending for `consumer`, and has three more.
@@ -142,50 +138,25 @@ fn the_index_of_pending_entries_agrees_with_the_records() {
 }
 
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
-fn only_a_revised_write_leaves_out_the_pending_entries() {
-    let consumer = "c".repeat(1 << 20);
-    let (mut keys, add) = (backlog(&consumer, 65), encode("xadd s * f v"));
-    assert_eq!(execute(&mut keys, V3, &add), Err(TOO_LARGE.into()));
-    assert!(execute(&mut keys, V4, &add).is_ok());
-    let large = format!("xadd s * f {}", "v".repeat(STRING_BYTES_MAX));
-    assert_eq!(run(&mut keys, &large), Err(TOO_LARGE.into()));
-    let claim = encode(&format!("xautoclaim s g {consumer} 0 0"));
-    assert_eq!(execute(&mut keys, V3, &claim), Err(TOO_LARGE.into()));
-    assert!(execute(&mut keys, V4, &claim).unwrap_err().contains("XACK"));
-}
-
-#[test]
-fn a_logged_transaction_reads_the_last_entry_only_if_it_is_revised() {
-    let mut transaction = Transaction::default();
-    ["xadd s * f newest", "xread STREAMS s +"].iter().for_each(|line| transaction.push(&encode(line).command()));
-    for (version, part) in [(V3, "Invalid stream ID"), (V4, "newest")] {
-        let answer = execute(&mut store(), version, &transaction.build()).unwrap();
-        assert!(String::from_utf8_lossy(&answer).contains(part), "{version}");
-    }
-}
-
-#[test]
-fn the_entry_decides_whether_a_collection_may_exceed_64_mib() {
+fn a_collection_may_exceed_64_mib() {
     let large = vec![b'v'; STRING_BYTES_MAX];
     for (name, head) in [("xadd", "s * f"), ("rpush", "s")] {
         let (mut keys, small) = (store(), encode(&format!("{name} {head} v")));
         let add = build(name, head.split(' ').map(str::as_bytes).chain([&large[..]]));
-        assert!(execute(&mut keys, FeatureVersion::V5, &add).is_ok());
-        assert_eq!(execute(&mut keys, V4, &small), Err(TOO_LARGE.into()));
-        assert!(execute(&mut keys, FeatureVersion::V5, &small).is_ok());
+        assert!(execute(&mut keys, &add).is_ok());
+        assert!(execute(&mut keys, &small).is_ok());
     }
 }
 
 #[test]
-fn an_unlimited_write_needs_feature_version_5_and_is_the_same_request() {
+fn a_marked_write_is_the_same_request() {
     for line in ["sadd s a", "zadd s 1 a", "zincrby s 1 a", "lset s 0 a", "linsert s BEFORE a b", "xdeliver s g c > 1"]
     {
         let sent = encode(line);
         let mut bytes = sent.as_bytes().to_vec();
-        revise_collections(&mut bytes, FeatureVersion::V5);
+        revise_collections(&mut bytes, FeatureVersion::LATEST);
         let logged = Command::check(&bytes).unwrap();
-        assert_eq!(logged.min_version(), FeatureVersion::V5, "{line}");
+        assert_ne!(logged, sent.command(), "{line}");
         assert_eq!(logged.request_digest(), sent.command().request_digest());
     }
 }
@@ -211,7 +182,7 @@ fn a_snapshot_converges_while_values_are_renamed_copied_and_trimmed() {
                 }
             }
             if turn >= 12 && rng.bool() {
-                let (mut chunk, wanted) = (Vec::new(), (rng.usize(1..8000), FeatureVersion::V5));
+                let (mut chunk, wanted) = (Vec::new(), (rng.usize(1..8000), FeatureVersion::LATEST));
                 let is_last = sender.take(&mut states[0], wanted, &mut chunk).unwrap().is_last;
                 assert_eq!(states[1].install(&chunk, is_last), Ok(()), "seed {seed}");
                 if is_last {
@@ -236,7 +207,7 @@ fn a_snapshot_ends_although_a_late_key_is_copied_before_every_chunk() {
     let has_ended = (0..50).any(|_| {
         states.iter_mut().for_each(|state| apply(state, "share {s}0 {s}4 list 0"));
         let mut chunk = Vec::new();
-        let is_last = sender.take(&mut states[0], (8, FeatureVersion::V5), &mut chunk).unwrap().is_last;
+        let is_last = sender.take(&mut states[0], (8, FeatureVersion::LATEST), &mut chunk).unwrap().is_last;
         assert_eq!(states[1].install(&chunk, is_last), Ok(()));
         is_last
     });
@@ -261,7 +232,7 @@ fn a_snapshot_ends_although_a_value_keeps_moving_to_a_later_key() {
             key.push('+');
         }
         let mut chunk = Vec::new();
-        let is_last = sender.take(&mut states[0], (400, FeatureVersion::V5), &mut chunk).unwrap().is_last;
+        let is_last = sender.take(&mut states[0], (400, FeatureVersion::LATEST), &mut chunk).unwrap().is_last;
         assert_eq!(states[1].install(&chunk, is_last), Ok(()));
         is_last
     });

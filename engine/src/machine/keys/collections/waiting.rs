@@ -3,7 +3,7 @@
 //! A command itself never blocks: it answers that there is nothing. Its *conditions* are blocking reads, each of which answers how
 //! many waiters one key can serve. A condition that names its [`Holder`] also reserves the key for these waiters.
 //!
-//! `XREAD` takes nothing, so it reserves nothing, and the next write may remove what has woken it. From feature version 6 its
+//! `XREAD` takes nothing, so it reserves nothing, and the next write may remove what has woken it. Its
 //! conditions are therefore [next reads](next_reads), which the leader answers with the entries as soon as they are added.
 
 use core::time::Duration;
@@ -15,7 +15,6 @@ use super::spec::Spec;
 use super::streams::records::Stream;
 use super::streams::{self, FIRST_READ, StreamId};
 use super::{Outcome, Source, build, collection_of, following, is_delivery, spec_of};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{CpuId, NodeId};
 use crate::machine::answer::typed::{Token, Tokens};
 use crate::machine::answer::{Answer, AnswerSink};
@@ -36,7 +35,7 @@ const READY: &str = "ready";
 /// Takes [`NEXT_TOPIC`], an id and a count. Answers as `XREAD` does, but 0 if there is nothing.
 const NEXT_READ: Spec = {
     let mut spec = Spec::read(NEXT, next).internal();
-    (spec.descriptor.blocks, spec.descriptor.since) = (true, FeatureVersion::V6);
+    spec.descriptor.blocks = true;
     spec.descriptor.is_valid =
         Some(|read| count_items(read.arguments()) == Some(3) && Args::of(read).peek() == Some(NEXT_TOPIC));
     spec
@@ -153,7 +152,7 @@ pub(crate) fn conditions(command: &Command<'_>) -> Vec<Encoded> {
     conditions.unwrap_or_default()
 }
 
-/// Returns the conditions of an `XREAD` that answer with the entries of their streams. They need feature version 6.
+/// Returns the conditions of an `XREAD` that answer with the entries of their streams.
 pub(crate) fn next_reads(command: &Command<'_>) -> Option<Vec<Encoded>> {
     blocking_of(command).filter(|blocking| *blocking == Blocking::Read)?;
     let (read, mut keys) = (StreamRead::parse(command, "xread").ok()?, BTreeSet::new());

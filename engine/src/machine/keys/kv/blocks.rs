@@ -1,6 +1,6 @@
 //! Digests a long bitmap as a sum over its blocks, so that changing a bit hashes one block.
 //!
-//! A string takes this form when it is patched, which needs feature version 5, and leaves it with any other change of its bytes. The
+//! A string takes this form when it is patched by a revised entry, and leaves it with any other change of its bytes. The
 //! form is replicated state: the log alone decides it, and snapshots carry it. The sum changes by differences only, so that no
 //! patch hides damaged bytes from the scrub.
 

@@ -1,5 +1,4 @@
 use super::*;
-use crate::base::feature::FeatureVersion;
 use crate::machine::answer::Answer;
 use crate::machine::keys::collections::tests::{encode, run, store};
 use crate::machine::keys::kv::Kv;
@@ -78,10 +77,10 @@ fn a_write_states_its_length_and_logs_only_its_arguments() {
 
 /// Logs hold these numbers.
 #[test]
-fn commands_keep_their_ids_and_need_feature_version_4() {
+fn commands_keep_their_ids() {
     let bitmaps = ((23 << 8)..).zip("setbit getbit bitcount bitpos bitop bitfield bitfield_ro".split(' '));
     for (id, name) in bitmaps.chain(((24 << 8)..).zip("pfadd pfcount pfmerge pfunion".split(' '))) {
         let encoded = encode(name);
-        assert_eq!((encoded.command().number, encoded.command().min_version()), (id, FeatureVersion::V4), "{name}");
+        assert_eq!(encoded.command().number, id, "{name}");
     }
 }

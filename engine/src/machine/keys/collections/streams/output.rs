@@ -8,7 +8,6 @@ use itertools::Itertools;
 
 use super::records::{self, Appender, Stream};
 use super::{Additions, KIND, StreamId, Threshold, check_room};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::machine::command::{Command, HEAD_BYTES, items, push_item};
 use crate::machine::extension::{collection_marks, envelope};
@@ -28,7 +27,7 @@ static XADD: LazyLock<[u8; 2]> = LazyLock::new(|| id_of(NAME).expect("a stream c
 /// Leaves more ids than a machine can use.
 const ID_MAX: u64 = u64::MAX / 2;
 
-/// Encodes the *adds* to one stream: `XADD stream MAXLEN length_max id-0 fields`, with the marks of a feature version.
+/// Encodes the *adds* to one stream: `XADD stream MAXLEN length_max id-0 fields`, with their marks.
 pub(in crate::machine) struct Adds<'a> {
     /// One without a value.
     add: Command<'a>,
@@ -39,9 +38,9 @@ pub(in crate::machine) struct Adds<'a> {
 }
 
 impl<'a> Adds<'a> {
-    pub(in crate::machine) fn new(stream: &'a [u8], length_max: u64, last_id: u64, version: FeatureVersion) -> Self {
+    pub(in crate::machine) fn new(stream: &'a [u8], length_max: u64, last_id: u64) -> Self {
         let (mut add, mut limit) = (envelope(*XADD, stream, b""), Text::new());
-        add.number |= collection_marks(&add, version).unwrap_or(0);
+        add.number |= collection_marks(&add).unwrap_or(0);
         limit.push_number(length_max, 1);
         Self { add, length_max, limit, last_id }
     }
