@@ -5,8 +5,7 @@
 //!
 //! ```text
 //!  flags   0x80
-//!  number  reply limit << 32 | optional token << 20 | unwatched << 19 | identifying << 18 | unlimited << 17 | revised << 16
-//!          | module id << 8 | subcommand id
+//!  number  marks | module id << 8 | subcommand id
 //!  time    free for the module; not compared when a request is retried
 //!  key     decides the slot
 //!  value   items: the module's arguments, then any number of nested commands
@@ -16,13 +15,7 @@
 //! accesses values itself, a *wrapper* that adds a rule to nested commands, or a command on its family's own records.
 //!
 //! Replicas always decode and apply an envelope. A host must not submit one that [needs an upgrade](Command::needs_upgrade).
-//!
-//! Applying an existing entry never changes. Where the next feature version corrects the rules of a command, the leader marks its
-//! entry as *revised*. Clients need not know, and a retry that spans the upgrade is still the same request. Likewise, from
-//! version 5 it marks a write that adds to a collection as *unlimited*. From version 6 it marks an `XADD` as *identifying* and
-//! the writes of consumer groups as *unwatched*, and gives a *reply limit* in bytes to the commands whose outcome depends on one.
-//! From version 7 it marks the writes of the delay buffer as *revised again*, in bit 21.
-//! It also marks the writes around a state machine that need no fencing token with *optional token*.
+//! The leader adds the *marks*, which choose among the rules of different releases: see `machine::legacy`.
 
 pub mod conditional;
 pub mod decimal;
@@ -46,24 +39,11 @@ use super::command::{
 };
 use super::descriptor::{Access, Descriptor, Keys, UNKNOWN};
 use super::keys::kv::digest_of_record;
+use super::legacy::{
+    IDENTIFYING, MARKS, OPTIONAL_TOKEN, REPLY_LIMIT, REPLY_LIMIT_SHIFT, REVISED, REVISED_AGAIN, Rules, UNLIMITED,
+    UNWATCHED,
+};
 use crate::base::feature::FeatureVersion;
-
-/// The bit of `number` that selects the corrected rules: those of feature version 4 for collections, of 5 for instances,
-/// and otherwise of 3.
-pub(super) const REVISED: i64 = 1 << 16;
-/// The bit of `number` that lifts the size limit of a collection.
-pub(super) const UNLIMITED: i64 = 1 << 17;
-/// The bit of `number` with which the first entry of a stream gives it an identity.
-pub(super) const IDENTIFYING: i64 = 1 << 18;
-/// The bit of `number` with which a write to an existing stream ends no watch of it.
-const UNWATCHED: i64 = 1 << 19;
-/// The bit of `number` with which a write needs no fencing token, although one that it presents must be current.
-const OPTIONAL_TOKEN: i64 = 1 << 20;
-/// The bit of `number` that selects the delay buffer's rules of feature version 7.
-const REVISED_AGAIN: i64 = 1 << 21;
-const REPLY_LIMIT_SHIFT: u32 = 32;
-/// The bits of `number` that hold the reply limit, or 0.
-const REPLY_LIMIT: i64 = (i32::MAX as i64) << REPLY_LIMIT_SHIFT;
 
 /// An encoded extension command, as the builders of the modules return it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -206,55 +186,20 @@ impl<'a> Extension<'a> {
         self.command.descriptor().access == Access::Write && self.command.descriptor().run.is_none()
     }
 
-    /// Whether the entry is applied by the corrected rules.
-    pub(super) fn is_revised(&self) -> bool {
-        self.command.number & REVISED != 0
-    }
-
-    /// Whether the entry is applied by the delay buffer's rules of feature version 7.
-    pub(super) fn is_revised_again(&self) -> bool {
-        self.command.number & REVISED_AGAIN != 0
-    }
-
-    /// Whether only memory limits the collection that it adds to.
-    pub(super) fn is_unlimited(&self) -> bool {
-        self.command.number & UNLIMITED != 0
-    }
-
-    /// Whether it gives an identity to a stream that has had no entry.
-    pub(super) fn is_identifying(&self) -> bool {
-        self.command.number & IDENTIFYING != 0
-    }
-
-    /// Whether it keeps the watches of a key that exists.
-    pub(super) fn is_unwatched(&self) -> bool {
-        self.command.number & UNWATCHED != 0
-    }
-
-    /// Whether it needs no fencing token, although one that it presents must be current.
-    pub(super) fn has_optional_token(&self) -> bool {
-        self.command.number & OPTIONAL_TOKEN != 0
-    }
-
-    /// Returns the most bytes that the leader allows for the reply, if it has stated that.
-    pub(super) fn reply_limit(&self) -> Option<usize> {
-        usize::try_from(self.command.number >> REPLY_LIMIT_SHIFT).ok().filter(|bytes| *bytes > 0)
-    }
-
     /// Checks the envelope and the nested commands, after the descriptor's own check has bounded their depth.
     pub(super) fn is_valid(&self, descriptor: &Descriptor) -> bool {
         let command = &self.command;
         let Some(nested) = count_items(command.value).and_then(|count| count.checked_sub(1)) else { return false };
         let may_lack_keys = matches!(descriptor.keys, Keys::Listed(_));
-        let marks = REVISED | UNLIMITED | IDENTIFYING | UNWATCHED | OPTIONAL_TOKEN | REVISED_AGAIN | REPLY_LIMIT;
-        u16::try_from(command.number & !marks).is_ok()
-            && (!self.has_optional_token() || is_consumption(command) || super::custom::is_supervision(command))
-            && (!self.is_unwatched() || collections::keeps_watches(command))
-            && (!self.is_identifying() || collections::identifies(command))
-            && (self.reply_limit().is_none() || collections::takes_reply_limit(command))
-            && (!self.is_unlimited() || collections::grows(command))
-            && (!self.is_revised() || descriptor.has_revision)
-            && (!self.is_revised_again() || super::events::has_second_revision(command))
+        let rules = Rules::of(command);
+        u16::try_from(command.number & !MARKS).is_ok()
+            && (!rules.has_optional_token() || is_consumption(command) || super::custom::is_supervision(command))
+            && (!rules.is_unwatched() || collections::keeps_watches(command))
+            && (!rules.is_identifying() || collections::identifies(command))
+            && (rules.reply_limit().is_none() || collections::takes_reply_limit(command))
+            && (!rules.is_unlimited() || collections::grows(command))
+            && (!rules.is_revised() || descriptor.has_revision)
+            && (!rules.is_revised_again() || super::events::has_second_revision(command))
             && (descriptor.access != Access::Read) == command.op.is_write()
             && (nested == 0 || !descriptor.keys.are_values())
             && (!descriptor.keys.are_in_arguments()

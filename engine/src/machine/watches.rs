@@ -9,7 +9,7 @@
 //!
 //! # Invariants
 //! I1. While a name has a watch for entry `seen`, no later entry has changed anything under it, other than by an
-//! [unwatched](super::extension) write.
+//! write that is marked as *unwatched*.
 //! I2. Two watchers never share a record: the leader gives them different entries.
 //!
 //! Losing a record is safe, as the leader then falls back on the history of its replica. Records are not in

@@ -18,8 +18,9 @@ use crate::machine::application::{ApplicationId, Contents, Lifetime};
 use crate::machine::carried::Carried;
 use crate::machine::command::{Command, ENVELOPE, HEAD_BYTES, Op, TIME_AT, push_item};
 use crate::machine::descriptor::{Descriptor, Fencing, Keys, RecordChange, Right};
-use crate::machine::extension::{Encoded, Extension, open};
+use crate::machine::extension::{Encoded, open};
 use crate::machine::keys::precopy::{push_item_with, split_item};
+use crate::machine::legacy::{FIRES_ALL, POLLS, Rules, SHORT};
 use crate::machine::request::REQUEST_ID_BYTES_MAX;
 use crate::machine::table::numbers;
 
@@ -40,17 +41,11 @@ pub(super) const POLL: u8 = 16;
 pub(super) const LOAD: u8 = 17;
 const QUERY_WITH_POSITIONS: u8 = 23;
 
-/// In the `time` of the second entry of an audit: a difference leads to a [poll](super::poll), and is no fault.
-const POLLS: i64 = 1;
-/// In the `time` of a wake entry: it fires [`SHORT_WAKE_TIMERS`] instead of [`TIMERS_PER_ENTRY`], so that its turn is short.
-const SHORT: i64 = 1;
+/// The most timers that a [`SHORT`] wake entry fires.
 pub(super) const SHORT_WAKE_TIMERS: usize = 256;
 pub(super) const TIMERS_PER_ENTRY: usize = 1024;
-/// All due timers fire before the input, however many they are.
-const FIRES_ALL: i64 = 1 << 32;
 /// The machine does not run. The call gets the reply that is stored for its id, or else `WRONGTYPE` for its stream.
 pub(crate) const BLOCKED: i64 = 1 << 33;
-const MARKS: i64 = FIRES_ALL | BLOCKED;
 
 /// An input or a query for the instance under a key. Its answer is the machine's reply, as a byte string.
 #[derive(Clone, Copy, Debug)]
@@ -239,13 +234,20 @@ pub(super) enum Request<'a> {
 impl<'a> Request<'a> {
     pub(super) fn of(command: &Command<'a>) -> Option<Self> {
         let (subcommand, arguments) = open(command, MODULE)?;
+        let rules = Rules::of(command);
         let named = || split_item(arguments).filter(|(machine, _)| is_valid_name(machine));
         let versioned = |is_call: bool| {
-            let mark = if is_call { command.time & MARKS } else { 0 };
+            let mark = if is_call { command.time & (FIRES_ALL | BLOCKED) } else { 0 };
             let version = u32::try_from(command.time & !mark).ok()?;
             let (machine, user, input) =
                 user::split_valid(arguments).filter(|(_, user, _)| is_call || user.is_none())?;
-            Some(Versioned { machine, user, version, fires_all: mark != 0, input: is_call.then_some(input) })
+            Some(Versioned {
+                machine,
+                user,
+                version,
+                fires_all: rules.fires_all_timers(),
+                input: is_call.then_some(input),
+            })
         };
         Some(match (subcommand, arguments) {
             (CALL, _) => Self::Call(versioned(true)?),
@@ -259,14 +261,14 @@ impl<'a> Request<'a> {
             (FREEZE, _) => {
                 numbers(arguments).map(|([index], reason)| Self::Fault { generation: LogIndex(index), reason })?
             }
-            (WAKE, _) => Self::Wake(if command.time == SHORT { SHORT_WAKE_TIMERS } else { TIMERS_PER_ENTRY }),
+            (WAKE, _) => Self::Wake(if rules.is_short_wake() { SHORT_WAKE_TIMERS } else { TIMERS_PER_ENTRY }),
             (SEAL, []) => Self::Seal,
             (POLL, _) => postcard::from_bytes(arguments).ok().map(|(since, motion)| Self::Poll(since, motion))?,
             (journal::SWITCH, _) => Self::Journal(Switch::of(command)?),
             (journal::DUMP, []) => Self::DumpForReplay,
             (journal::DUMP_PART, _) => Self::DumpPart(u64::from_le_bytes(arguments.try_into().ok()?)),
             (LOAD, _) => Self::Load(SnapshotPart::of(command)?),
-            (VERIFY, _) if command.time == POLLS => {
+            (VERIFY, _) if rules.polls() => {
                 numbers(arguments).map(|([index, digest], _)| Self::Compare(LogIndex(index), digest))?
             }
             (VERIFY, _) => {
@@ -322,10 +324,6 @@ pub(crate) fn mark_due(bytes: &mut [u8], _version: FeatureVersion, runs_chores: 
         _ => return,
     };
     bytes[TIME_AT..HEAD_BYTES].copy_from_slice(&mark.to_le_bytes());
-}
-
-pub(super) fn is_revised(command: &Command<'_>) -> bool {
-    Extension::of(command).is_some_and(|extension| extension.is_revised())
 }
 
 #[inline]

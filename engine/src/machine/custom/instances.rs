@@ -34,6 +34,7 @@ use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::kv::{Garbage, digest_of_key};
 use crate::machine::keys::precopy::Trackers;
 use crate::machine::leases::lease::At;
+use crate::machine::legacy::Rules;
 use crate::machine::module::{Append, Context, ModuleState};
 use crate::machine::table::{Changed, Divisible, Part, Totals};
 use crate::util::flat::FlatMap;
@@ -387,7 +388,7 @@ impl ModuleState for Instances {
             }
             Some(Request::Maintain(Maintenance::Delete)) => answer.int(self.delete(at.slot, key).into()),
             Some(Request::Maintain(Maintenance::Resume)) => {
-                let rule = command::is_revised(command).then_some(Rule::All);
+                let rule = Rules::of(command).is_revised().then_some(Rule::All);
                 update(&mut |instance| instance.resume(at, rule, context.kv.garbage_mut()));
             }
             Some(Request::Maintain(Maintenance::Freeze)) => update(&mut |it| it.freeze(None, b"by MACHINE.FREEZE")),

@@ -17,8 +17,9 @@ use crate::base::time::nanos;
 use crate::machine::command::{Command, Flags, Items, count_items, items, push_item};
 use crate::machine::descriptor::{Descriptor, Fencing, INTERNAL, Keys, RecordChange};
 use crate::machine::extension::transaction::Transaction;
-use crate::machine::extension::{Encoded, Extension, open};
+use crate::machine::extension::{Encoded, open};
 use crate::machine::leases::lease::NAME_BYTES_MAX;
+use crate::machine::legacy::Rules;
 use crate::machine::table::numbers;
 
 pub(in crate::machine) const MODULE: u8 = 4;
@@ -460,7 +461,7 @@ impl<'a> Query<'a> {
     }
 }
 
-/// Whether a command is a client's write, whose rules feature version 7 has [revised again](crate::machine::extension).
+/// Whether a command is a client's write, whose rules feature version 7 has [revised again](crate::machine::legacy).
 pub(in crate::machine) fn has_second_revision(command: &Command<'_>) -> bool {
     command.module() == MODULE && matches!(command.subcommand(), CONFIGURE | RETIRE | ADD | HEARTBEAT | DROP)
 }
@@ -472,7 +473,7 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
     const GROWING: Descriptor = Descriptor { growth, has_revision: true, ..WRITE };
     let is_side = || matches!(Query::of(command), Some(Query::Read { list: List::Side, .. }));
     let pick = |[first, second]: &'static [Descriptor; 2]| {
-        if Extension::of(command).is_some_and(|extension| extension.is_revised_again()) { second } else { first }
+        if Rules::of(command).is_revised_again() { second } else { first }
     };
     Some(match command.subcommand() {
         CONFIGURE => pick(&const { revisions(Descriptor { name: "event.config", ..GROWING }) }),

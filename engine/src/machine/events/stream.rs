@@ -17,6 +17,7 @@ use crate::machine::command::{Command, items, push_item};
 use crate::machine::extension::Encoded;
 use crate::machine::keys::kv::Garbage;
 use crate::machine::leases::lease::{At, shown};
+use crate::machine::legacy::Rules;
 use crate::machine::module::Context;
 use crate::machine::table::numbers;
 
@@ -73,10 +74,7 @@ pub(super) struct Entry<'a, 'b> {
     pub(super) wall: u64,
     /// Whether the streams of the slot may grow.
     pub(super) has_room: bool,
-    /// Whether the rules of feature version 3 apply.
-    pub(super) is_revised: bool,
-    /// Whether those of version 7 do.
-    pub(super) is_revised_again: bool,
+    pub(super) rules: Rules,
 }
 
 /// Why a command was refused. The texts can enter digests as stored answers, so they must not change.
@@ -138,13 +136,13 @@ impl Stream {
 
     pub(super) fn configure(&mut self, entry: &mut Entry<'_, '_>, mut changes: StreamOptions) -> Result<(), Refused> {
         let retired = changes.retire.iter().map(|name| self.check_retirement(name)).collect::<Result<Vec<_>, _>>()?;
-        if let Some(lag) = changes.lag.filter(|_| entry.is_revised) {
+        if let Some(lag) = changes.lag.filter(|_| entry.rules.is_revised()) {
             if !lag.is_zero() && self.options.declared().count() == retired.len() && changes.sources.is_none() {
                 return Err(Refused::LagWithoutSources);
             }
             changes.idle = changes.idle.or(self.options.default_idle(lag));
         }
-        let omitted = if entry.is_revised_again { Refused::OmittedSource } else { Refused::RemovedSource };
+        let omitted = if entry.rules.is_revised_again() { Refused::OmittedSource } else { Refused::RemovedSource };
         self.options = self.options.with(changes).map_err(|source| omitted(shown(source)))?;
         self.begin(entry);
         retired.into_iter().for_each(|source| self.sources.retire(source));
@@ -160,11 +158,11 @@ impl Stream {
         let (ts, origin) = self.check_origin(&new.origin, entry.wall)?;
         // An earlier leader's clock may have been ahead. With the last timestamp that may have been released, the event
         // is released at once and in order.
-        let is_stamped = entry.is_revised && new.origin.ts.is_none();
+        let is_stamped = entry.rules.is_revised() && new.origin.ts.is_none();
         let released = self.sources.watermark().saturating_sub(1).max(split(self.buffer.waited_below()).0);
         let (is_behind, ts) = if is_stamped { (ts < released, ts.max(released)) } else { (false, ts) };
         let seen = origin.map_or(Seen::No, |origin| self.sources.seen(origin));
-        if seen == Seen::Yes && entry.is_revised_again {
+        if seen == Seen::Yes && entry.rules.is_revised_again() {
             self.check_retry(new)?;
         }
         let is_awaited = new.id.is_some_and(|id| self.buffer.is_awaited(id));
@@ -186,7 +184,7 @@ impl Stream {
         let is_urgent = || is_awaited || origin.is_some_and(|origin| self.sources.is_urgent(origin));
         let is_slot_full = early + size > 0 && !entry.has_room;
         if is_slot_full || !(self.fits(held, HELD_ORDINARY) || (self.fits(held, HELD) && is_urgent())) {
-            if let Some(origin) = origin.filter(|_| entry.is_revised) {
+            if let Some(origin) = origin.filter(|_| entry.rules.is_revised()) {
                 self.record_backpressure(entry, origin.source);
             }
             return Err(if is_slot_full { Refused::SlotFull } else { Refused::Full });
@@ -322,7 +320,7 @@ impl Stream {
     }
 
     fn begin(&mut self, entry: &Entry<'_, '_>) {
-        if entry.is_revised_again {
+        if entry.rules.is_revised_again() {
             self.is_revised_again = true;
             self.history.track_forgotten(self.sources.watermark());
         }
@@ -617,6 +615,6 @@ fn stored(new: &NewEvent<'_>, times: (u64, LogTime), entry: &Entry<'_, '_>) -> B
     new.write.inspect(|command| command.encode_into(&mut write));
     let mut event =
         Event::new(times, [new.id.unwrap_or_default(), new.payload, &write], new.dependencies.iter().copied());
-    event.is_authorized = entry.is_revised_again;
+    event.is_authorized = entry.rules.is_revised_again();
     event
 }

@@ -16,10 +16,10 @@ use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::descriptor::UNKNOWN;
-use crate::machine::extension::Extension;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::kv::{Garbage, digest_of_record};
 use crate::machine::keys::precopy::Trackers;
+use crate::machine::legacy::Rules;
 use crate::machine::module::{Append, Context, ModuleState};
 use crate::machine::table::{AnyTable, Changed, Divisible, Part, Push, SLOT_BYTES_MAX, Totals};
 use crate::util::id_map::IdMap;
@@ -320,9 +320,7 @@ impl ModuleState for Streams {
             Some(logged) => {
                 let has_room = self.sums.slot_bytes.get(&name.0).is_none_or(|bytes| *bytes < SLOT_BYTES_MAX);
                 let wall = command.time.unsigned_abs().min(TIMESTAMP_MAX);
-                let is_revised = Extension::of(command).is_some_and(|extension| extension.is_revised());
-                let is_revised_again = Extension::of(command).is_some_and(|extension| extension.is_revised_again());
-                let entry = &mut Entry { context, stream: command.key, wall, has_room, is_revised, is_revised_again };
+                let entry = &mut Entry { context, stream: command.key, wall, has_room, rules: Rules::of(command) };
                 if let Err(refused) = self.change(name, entry, logged, answer) {
                     answer.error_with(|| refused.to_string());
                 }

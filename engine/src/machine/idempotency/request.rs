@@ -32,9 +32,10 @@ use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::caller::digest_without_user;
 use crate::machine::command::{Command, Op};
 use crate::machine::custom::is_answered_by_machine;
-use crate::machine::extension::{Extension, evaluation, transaction};
+use crate::machine::extension::{evaluation, transaction};
 use crate::machine::keys::key::Key;
 use crate::machine::leases::lease::At;
+use crate::machine::legacy::Rules;
 use crate::machine::table::{Record, SLOT_BYTES_MAX, Table, numbers};
 
 /// How long a session lasts, in nanoseconds of logged time.
@@ -216,7 +217,7 @@ pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command:
     if !is_receipt && error.is_some_and(|text| text.starts_with(b"OVERLOAD")) {
         return;
     }
-    let transaction = transaction::within(command).filter(Extension::is_revised);
+    let transaction = transaction::within(command).filter(|_| Rules::of(&command.executed()).is_revised());
     let kept = match (transaction, error) {
         (Some(transaction), None) if transaction.is_aborted() => Kept::Aborted,
         (Some(_), Some(error)) if error == transaction::REPLY_DROPPED.as_bytes() => Kept::TooLong,

@@ -53,7 +53,8 @@ use crate::base::slots::slot_of;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, items};
 use crate::machine::descriptor::{Access, Descriptor, Keys, UNKNOWN};
-use crate::machine::extension::{Encoded, Extension};
+use crate::machine::extension::Encoded;
+use crate::machine::legacy::Rules;
 use args::Args;
 use spec::{Handler, Spec};
 
@@ -213,18 +214,6 @@ pub(in crate::machine) fn identifies(command: &Command<'_>) -> bool {
 #[inline]
 pub(in crate::machine) fn keeps_watches(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| spec.keeps_watches)
-}
-
-fn is_identifying(command: &Command<'_>) -> bool {
-    Extension::of(command).is_some_and(|extension| extension.is_identifying())
-}
-
-fn is_unlimited(command: &Command<'_>) -> bool {
-    Extension::of(command).is_some_and(|extension| extension.is_unlimited())
-}
-
-fn is_revised(command: &Command<'_>) -> bool {
-    Extension::of(command).is_some_and(|extension| extension.is_revised())
 }
 
 /// Returns the name and the arguments with which a client sends a command.
@@ -437,7 +426,7 @@ impl Target<'_> {
     /// As [`Target::edit`], for a change that adds the command's arguments.
     fn grow<R>(&mut self, kind: Kind, edit: impl FnOnce(&mut OwnedCollection) -> Outcome<R>) -> Outcome<R> {
         let added = self.command.value.len();
-        let bytes_max = if is_unlimited(self.command) { usize::MAX } else { STRING_BYTES_MAX };
+        let bytes_max = if Rules::of(self.command).is_unlimited() { usize::MAX } else { STRING_BYTES_MAX };
         self.edit(kind, |collection| check_size(collection, added, bytes_max).and_then(|()| edit(collection)))
     }
 }

@@ -35,8 +35,8 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op};
 use crate::machine::database;
 use crate::machine::descriptor::Fencing;
-use crate::machine::extension::Extension;
 use crate::machine::keys::key::Key;
+use crate::machine::legacy::Rules;
 use crate::machine::table::{Record, Table, numbers};
 
 /// The minimum lease duration. A lease shorter than the message delay under load would be useless.
@@ -312,7 +312,7 @@ pub(in crate::machine) fn check(
     command: &Command<'_>,
 ) -> Result<(), Fenced> {
     let descriptor = command.descriptor();
-    let is_optional = Extension::of(command).is_some_and(|extension| extension.has_optional_token());
+    let is_optional = Rules::of(command).has_optional_token();
     match if is_optional { Fencing::Optional } else { descriptor.fencing } {
         Fencing::Required if database::is_flush(command) => check_key(leases, at, fence, command.key),
         Fencing::Required => descriptor.keys.of(command).try_for_each(|key| check_key(leases, at, fence, key)),

@@ -18,13 +18,12 @@ use super::{PendingVerb, Said, Terms};
 use crate::base::feature::FeatureVersion;
 use crate::machine::command::{Command, Op, items, push_item};
 use crate::machine::leases::lease::shown;
+use crate::machine::legacy::{OWN_NAME, Rules};
 use crate::machine::scope::Scope;
 
 const TERMS_LEN: usize = 8;
 const SAID_LEN: usize = 5;
 const DELEGATED: u8 = b'd';
-/// The `time` of a response whose user needs the request's leave to respond for another party.
-const OWN_NAME: i64 = 1 << 22;
 /// The upper half of a `number` whose lower half is the digest of a user.
 const HAS_SENDER: i64 = 0x7573_6572;
 
@@ -62,7 +61,7 @@ pub(in crate::machine) fn response_mark(version: FeatureVersion) -> i64 {
 
 /// Whether a response names its user and has the mark of feature version 7.
 pub(super) fn is_marked(write: &Command<'_>) -> bool {
-    write.time == OWN_NAME && user_of(write).is_some()
+    Rules::of(write).requires_own_name() && user_of(write).is_some()
 }
 
 /// Returns the user that a write to the waiting list names.

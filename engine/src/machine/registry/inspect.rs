@@ -14,6 +14,7 @@ use crate::machine::descriptor::{Access, Keys, Right};
 use crate::machine::extension::{Extension, evaluation, transaction};
 use crate::machine::keys::kv::digest_of_record;
 use crate::machine::leases::lease::LeaseVerb;
+use crate::machine::legacy::Rules;
 use crate::machine::proposed;
 
 impl<'a> Command<'a> {
@@ -53,7 +54,7 @@ impl<'a> Command<'a> {
         let command = self.executed();
         command.descriptor().needs_upgrade
             || caller::has_scope(self)
-            || Extension::of(&command).is_some_and(|it| it.has_optional_token())
+            || Rules::of(&command).has_optional_token()
             || command.nested().any(|nested| nested.needs_version_7())
     }
 

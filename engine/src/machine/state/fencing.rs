@@ -2,7 +2,7 @@
 //!
 //! A lease on an instance fences its inputs. It does not shut out those who consume what the machine has written: consumer groups
 //! on its streams, and the archiver that trims its journal. A replica that is installing a snapshot may not know whose a stream is,
-//! so the leader decides, and [marks](crate::machine::extension) the entry.
+//! so the leader decides, and [marks](crate::machine::legacy) the entry.
 
 use super::State;
 use crate::base::feature::FeatureVersion;

@@ -12,9 +12,9 @@ use super::State;
 use crate::base::ids::Slot;
 use crate::machine::command::{Change, Command, Op};
 use crate::machine::descriptor::RecordChange;
-use crate::machine::extension::Extension;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::kv::digest_of_key;
+use crate::machine::legacy::Rules;
 use crate::machine::read_through::Internal;
 use crate::machine::watches::{WatchTable, visit_changed_records};
 
@@ -108,7 +108,7 @@ pub(super) fn invalidate_records(state: &mut State, slot: Slot, write: &Command<
 
 /// Returns the keys to which a command has only unwatched writes.
 fn unwatched_keys<'a>(command: &Command<'a>) -> BTreeSet<&'a [u8]> {
-    let is_unwatched = |leaf: &Command<'_>| Extension::of(leaf).is_some_and(|extension| extension.is_unwatched());
+    let is_unwatched = |leaf: &Command<'_>| Rules::of(leaf).is_unwatched();
     let mut keys = BTreeSet::new();
     command.for_each_leaf(&mut |leaf| keys.extend(is_unwatched(leaf).then_some(leaf.key)));
     if !keys.is_empty() {

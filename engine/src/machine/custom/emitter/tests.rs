@@ -5,7 +5,8 @@ use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{NUMBER_AT, TIME_AT, edit_each};
 use crate::machine::custom::{Call, Context, EVENT_BYTES_MAX, Machine, Machines, OutputStream, RestoreError};
-use crate::machine::extension::{IDENTIFYING, REVISED, UNLIMITED, revise_collections};
+use crate::machine::extension::revise_collections;
+use crate::machine::legacy::{IDENTIFYING, REVISED, UNLIMITED};
 use crate::machine::snapshot::SnapshotSender;
 use crate::machine::state::State;
 

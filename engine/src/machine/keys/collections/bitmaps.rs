@@ -12,12 +12,13 @@ use core::ops::Range;
 use super::algebra::STORES;
 use super::args::{Args, SYNTAX};
 use super::spec::Spec;
-use super::{Outcome, Source, Steps, Target, is_revised, moves, text_in};
+use super::{Outcome, Source, Steps, Target, moves, text_in};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
 use crate::machine::descriptor::Layout;
 use crate::machine::keys::kv::KEY_OVERHEAD_BYTES;
 use crate::machine::keys::strings::{STRING_BYTES_MAX, TOO_LONG, parse_integer};
+use crate::machine::legacy::Rules;
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::write("setbit", set).reveals().grows(growth).operands(&["offset", "bit"]).revised(),
@@ -86,7 +87,7 @@ fn set(target: &mut Target<'_>, args: Args<'_>, answer: &mut AnswerSink<'_>) -> 
 
 /// Pads the string to `len`, and sets bytes at offsets below that.
 fn patch(target: &mut Target<'_>, len: usize, bytes: &[(usize, u8)]) {
-    if is_revised(target.command) && target.keys.try_patch((target.slot, target.command.key), len, bytes) {
+    if Rules::of(target.command).is_revised() && target.keys.try_patch((target.slot, target.command.key), len, bytes) {
         return;
     }
     target.edit_text(|text| {

@@ -2,7 +2,7 @@
 //!
 //! # Bounds
 //! `XREADGROUP` and `XAUTOCLAIM` deliver up to [`DELIVERIES_MAX`] entries of a stream, and stop after the one that exceeds
-//! [`DELIVERY_BYTES_MAX`]. So does an `XCLAIM` from before feature version 6; a later one claims [all or nothing](super::room).
+//! [`DELIVERY_BYTES_MAX`]. So does an `XCLAIM` without a reply limit; any other claims [all or nothing](super::room).
 //! A full stream can still be consumed: groups may take it to twice the size of a collection. Pending entries do not
 //! count against the size up to which `XADD` is accepted.
 
@@ -16,9 +16,7 @@ use super::stream_info::{self, idle_ms};
 use super::streams::records::{Counters, Group, ID_REPLY_BYTES, OVERHEAD_BYTES, Pending, Stream};
 use super::streams::{KIND, StreamId, now_ms};
 use super::waiting::{Blocking, StreamRead};
-use super::{
-    Fault, Outcome, Steps, TOO_LARGE, Target, build, check_size, collection_of, is_revised, is_unlimited, room,
-};
+use super::{Fault, Outcome, Steps, TOO_LARGE, Target, build, check_size, collection_of, room};
 use crate::machine::answer::AnswerSink;
 use crate::machine::answer::typed::Token;
 use crate::machine::command::Command;
@@ -27,6 +25,7 @@ use crate::machine::growth::growth_max;
 use crate::machine::keys::history::SideEffect;
 use crate::machine::keys::kv::{KEY_OVERHEAD_BYTES, OwnedCollection};
 use crate::machine::keys::strings::STRING_BYTES_MAX;
+use crate::machine::legacy::Rules;
 use sliced::Whose;
 
 pub(super) const SPECS: &[Spec] = &[
@@ -112,8 +111,8 @@ pub(super) fn no_key_or_group(key: &[u8], group: &[u8], context: &str) -> Fault 
 
 /// Changes the stream, if there is room for what the command may add.
 fn edit(target: &mut Target<'_>, edit: impl FnOnce(&mut OwnedCollection) -> Outcome) -> Outcome {
-    let growth = if is_unlimited(target.command) { 0 } else { growth_max(target.command) };
-    let fault = if is_revised(target.command) { TOO_MANY_PENDING } else { TOO_LARGE };
+    let growth = if Rules::of(target.command).is_unlimited() { 0 } else { growth_max(target.command) };
+    let fault = if Rules::of(target.command).is_revised() { TOO_MANY_PENDING } else { TOO_LARGE };
     target.edit(KIND, |stream| {
         if growth > 0 {
             check_size(stream, growth, 2 * STRING_BYTES_MAX).map_err(|_| fault)?;
@@ -452,7 +451,7 @@ fn claim(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_
         Some(pending) => (idle_ms(pending.delivered_ms, now_ms) >= idle_min_ms).then_some(pending.delivery_count),
         None => claim.is_forced.then_some(1),
     };
-    let limit = room::reply_limit(target.command);
+    let limit = Rules::of(target.command).reply_limit();
     if let Some(bytes_max) = limit {
         let stream = Stream::of(target.get(KIND)?);
         let claimed = ids.iter().filter_map(|id| delivery_count(stream, *id).and_then(|_| stream.entry(*id)));

@@ -4,7 +4,7 @@ use core::fmt::Debug;
 
 use super::args::Args;
 use super::spec::Handler;
-use super::{Outcome, Score, Source, Target, is_unlimited, spec_of};
+use super::{Outcome, Score, Source, Target, spec_of};
 use crate::base::ids::Slot;
 use crate::base::scheduler::{Budget, STEP_BYTES};
 use crate::machine::answer::{Answer, AnswerSink};
@@ -12,6 +12,7 @@ use crate::machine::command::{Command, items};
 use crate::machine::descriptor::UNKNOWN;
 use crate::machine::keys::history::SideEffect;
 use crate::machine::keys::kv::{EditStart, Kv};
+use crate::machine::legacy::Rules;
 
 /// The budget is asked after so many steps. Each run looks the key up again.
 pub(in crate::machine) const RUN_STEPS: usize = 32;
@@ -114,7 +115,7 @@ impl Listed {
             && (Args::of(command).nth(steps_max).is_some()
                 || first_part(command.arguments(), 1, steps_max).len() < command.arguments().len())
             // A limit on the size applies to all arguments together.
-            && (is_unlimited(command) || spec_of(command).is_some_and(|spec| !spec.grows));
+            && (Rules::of(command).is_unlimited() || spec_of(command).is_some_and(|spec| !spec.grows));
         let checked = if self == Self::ScoredMembers { 0 } else { usize::MAX };
         is_long.then(|| Box::new(Parts { listed: self, checked, done: 0, number: 0 }) as Box<dyn Resumable>)
     }

@@ -5,23 +5,18 @@
 //! - `XREAD` and `XREADGROUP` may return fewer entries, because a reader continues from its last id. Their streams share
 //!   the available bytes.
 //!
-//! Every replica must decide alike, so the leader puts the [reply limit](crate::machine::extension) into the entry. A pop from
-//! before feature version 6 has it in `time`, and takes at most [`ELEMENTS_MAX`] elements.
+//! Every replica must decide alike, so the leader puts the [reply limit](Rules::reply_limit) into the entry. A pop without
+//! that mark has its limit in `time`, and takes at most [`ELEMENTS_MAX`] elements.
 
 use super::{ELEMENTS_MAX, Outcome};
 use crate::machine::command::Command;
-use crate::machine::extension::Extension;
 use crate::machine::keys::strings::STRING_BYTES_MAX;
+use crate::machine::legacy::Rules;
 
 const TOO_LONG: &str =
     "ERR the reply would be too long (at most half of limits.output_max), so nothing was done; claim fewer entries";
 /// The most that a reply adds to a popped element, with its score.
 const FRAMING_BYTES: usize = 40;
-
-/// Returns the most bytes that the leader allows for the reply to a logged command.
-pub(super) fn reply_limit(command: &Command<'_>) -> Option<usize> {
-    Extension::of(command)?.reply_limit()
-}
 
 /// The most that a pop may take. One element always fits.
 #[derive(Clone, Copy)]
@@ -38,8 +33,9 @@ impl PopLimit {
 
     /// Returns the limit in a logged pop.
     pub(super) fn of(command: &Command<'_>) -> Self {
-        let bytes_max = usize::try_from(command.time).ok().filter(|max| *max > 0).unwrap_or(STRING_BYTES_MAX);
-        reply_limit(command).map_or(Self { bytes_max, count_max: ELEMENTS_MAX }, Self::bytes)
+        let rules = Rules::of(command);
+        let bytes_max = rules.pop_limit_in_time().unwrap_or(STRING_BYTES_MAX);
+        rules.reply_limit().map_or(Self { bytes_max, count_max: ELEMENTS_MAX }, Self::bytes)
     }
 
     /// Returns how many of the elements with these lengths the pop takes.

@@ -12,10 +12,7 @@ use std::borrow::Cow;
 use super::args::{Args, End, NO_SUCH_KEY, SYNTAX, arity};
 use super::spec::{Spec, elements_bytes};
 use super::waiting::{BLOCKED, Blocking, StreamRead};
-use super::{
-    Outcome, Source, Target, build, check_size, collection_of, is_identifying, is_revised, is_unlimited, room,
-    stream_info,
-};
+use super::{Outcome, Source, Target, build, check_size, collection_of, room, stream_info};
 use crate::base::planted;
 use crate::machine::answer::AnswerSink;
 use crate::machine::answer::typed::Token;
@@ -24,6 +21,7 @@ use crate::machine::descriptor::{Emit, Layout, NamedKeys};
 use crate::machine::keys::history::SideEffect;
 use crate::machine::keys::kv::{Collection, Kind, OwnedCollection};
 use crate::machine::keys::strings::STRING_BYTES_MAX;
+use crate::machine::legacy::Rules;
 pub(super) use id::StreamId;
 use records::{Appender, OVERHEAD_BYTES, Stream};
 
@@ -174,7 +172,7 @@ fn add(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>)
         let is_first = stream.counters.added == 0 || stream.counters.last == StreamId::ZERO;
         let mut appender = Appender::new(stream);
         // Without the wall clock, nothing tells this write from an earlier one.
-        if is_first && is_identifying(command) && command.time != 0 {
+        if is_first && Rules::of(command).is_identifying() && command.time != 0 {
             records::identify(collection, command.key, &[&command.time.to_le_bytes(), command.arguments()].concat());
         }
         appender.push(collection, id, itertools::Itertools::tuples(args));
@@ -191,11 +189,11 @@ fn add(target: &mut Target<'_>, mut args: Args<'_>, answer: &mut AnswerSink<'_>)
 
 /// Checks that a stream can take the entry. The revision leaves out the pending entries, which a producer cannot remove.
 fn check_room(stream: &OwnedCollection, add: &Command<'_>) -> Outcome {
-    if is_unlimited(add) {
+    if Rules::of(add).is_unlimited() {
         return Ok(());
     }
     check_size(stream, add.value.len(), STRING_BYTES_MAX).or_else(|_| {
-        let pending_bytes = if is_revised(add) { stream.view().pending_bytes() } else { 0 };
+        let pending_bytes = if Rules::of(add).is_revised() { stream.view().pending_bytes() } else { 0 };
         check_size(stream, add.value.len(), STRING_BYTES_MAX + pending_bytes)
     })
 }
@@ -312,7 +310,7 @@ struct Found<'a> {
 /// Answers all entries if they fit, and otherwise the first ones of each stream.
 fn write_fitting(source: Source<'_>, mut found: Vec<Found<'_>>, answer: &mut AnswerSink<'_>) {
     // The reply to a logged transaction is part of the state, so only its entry may limit it.
-    let bytes_max = match room::reply_limit(source.command) {
+    let bytes_max = match Rules::of(source.command).reply_limit() {
         Some(bytes_max) => bytes_max.min(STRING_BYTES_MAX),
         None if source.keys.is_in_batch() => return write_found(&found, answer),
         None if answer.try_within(usize::MAX, |answer| write_found(&found, answer)) => return,
@@ -353,7 +351,7 @@ pub(super) fn read_from<'a>(
         let after = match id {
             b"$" => stream.counters.last,
             // Within a logged transaction the reply is part of the state, and was an error before the revision.
-            b"+" if is_revised(source.command) || !source.keys.is_in_batch() => {
+            b"+" if Rules::of(source.command).is_revised() || !source.keys.is_in_batch() => {
                 StreamId(stream.counters.last.0.saturating_sub(1))
             }
             b">" => {

@@ -3,9 +3,10 @@
 use core::mem::take;
 
 use super::super::long_write::{Resumable, run_handler};
-use super::super::{Outcome, Source, Target, is_unlimited};
+use super::super::{Outcome, Source, Target};
 use super::{Args, Delivery, IdleClaim, KIND, Stream, StreamId, edit, named, write_entries};
 use crate::machine::answer::AnswerSink;
+use crate::machine::legacy::Rules;
 
 const REMOVED_PER_STEP: usize = 4;
 const STEPS_PER_CLAIM: usize = 2;
@@ -42,7 +43,9 @@ impl Resumable for Whose {
 pub(super) fn plan_claim(source: Source<'_>, steps_max: usize) -> Option<Box<dyn Resumable>> {
     let claim = IdleClaim::parse(Args::of(source.command)).ok()?;
     // A limit on the size applies to all entries together.
-    let is_long = claim.count * STEPS_PER_CLAIM > steps_max && source.len() > steps_max && is_unlimited(source.command);
+    let is_long = claim.count * STEPS_PER_CLAIM > steps_max
+        && source.len() > steps_max
+        && Rules::of(source.command).is_unlimited();
     is_long.then(|| Box::new(Claiming { claim, ..Claiming::default() }) as Box<dyn Resumable>)
 }
 

@@ -13,14 +13,13 @@ use crate::machine::command::{Command, HEAD_BYTES, items, push_item};
 use crate::machine::extension::{collection_marks, envelope};
 use crate::machine::keys::collections::args::Args;
 use crate::machine::keys::collections::text::Text;
-use crate::machine::keys::collections::{
-    check_size, collection_in, consumer_groups, id_of, is_identifying, is_unlimited, spec_of,
-};
+use crate::machine::keys::collections::{check_size, collection_in, consumer_groups, id_of, spec_of};
 use crate::machine::keys::history::SideEffect;
 use crate::machine::keys::kv::{Kv, OwnedCollection};
 use crate::machine::keys::precopy::push_item_with;
 use crate::machine::keys::strings::STRING_BYTES_MAX;
 use crate::machine::leases::lease::At;
+use crate::machine::legacy::Rules;
 
 const NAME: &str = "xadd";
 static XADD: LazyLock<[u8; 2]> = LazyLock::new(|| id_of(NAME).expect("a stream command").0);
@@ -167,7 +166,7 @@ fn apply_run<'a>(
 /// Returns the length limit, the id and the fields of an add, unless its stream also has a size limit.
 fn split<'a>(add: &Command<'a>) -> Option<(usize, StreamId, Args<'a>)> {
     let mut args = Args::of(add);
-    args.next().filter(|word| *word == b"MAXLEN" && is_unlimited(add))?;
+    args.next().filter(|word| *word == b"MAXLEN" && Rules::of(add).is_unlimited())?;
     let length_max = usize::try_from(args.integer().ok()?).ok()?;
     let id = StreamId::parse(args.next()?).ok()?;
     Some((length_max, id, args))
@@ -187,7 +186,7 @@ fn apply(keys: &mut Kv, at: At, add: &Command<'_>) -> Option<()> {
             // The ids continue those of a deleted stream. So must the count, from which readers learn what they have missed.
             appender.counters.added = i64::try_from(id.halves()[0].saturating_sub(1)).unwrap_or(0);
             // Only ids that start anew make it another stream.
-            if id == StreamId::new(1, 0) && is_identifying(add) {
+            if id == StreamId::new(1, 0) && Rules::of(add).is_identifying() {
                 let origin = [at.id.epoch.0, at.id.index.0, at.time.0].map(u64::to_le_bytes);
                 records::identify(stream, add.key, origin.as_flattened());
             }
