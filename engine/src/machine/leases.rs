@@ -81,14 +81,14 @@ impl Leases {
             return None;
         }
         let before = if self.renewals.is_empty() { None } else { self.table.owner_of(at.slot, command.key) };
-        let mut news = lease::apply(&mut self.table, at, fence, command, answer);
-        if let Some(news) = &mut news {
-            self.end_staging(kv, command, news, answer);
+        let mut event = lease::apply(&mut self.table, at, fence, command, answer);
+        if let Some(event) = &mut event {
+            self.end_staging(kv, command, event, answer);
         }
         if !self.renewals.is_empty() {
             self.note_owners(at, command.key, before);
         }
-        news
+        event
     }
 
     pub(super) fn read(&self, time: LogTime, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
@@ -119,8 +119,8 @@ impl Leases {
     }
 
     /// Applies a lease's staged writes on release, or drops them if it ended otherwise. Answers a release or discard.
-    fn end_staging(&mut self, kv: &mut Kv, command: &Command<'_>, news: &mut LeaseNews, answer: &mut AnswerSink<'_>) {
-        let (slot, what) = (news.slot, &mut news.what);
+    fn end_staging(&mut self, kv: &mut Kv, command: &Command<'_>, event: &mut LeaseNews, answer: &mut AnswerSink<'_>) {
+        let (slot, what) = (event.slot, &mut event.what);
         if let LeaseChange::Transferred(_) = what {
             return;
         }

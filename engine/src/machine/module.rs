@@ -17,7 +17,7 @@ use super::answer::AnswerSink;
 use super::command::Command;
 use super::keys::key_clock::KeyClock;
 use super::keys::kv::{Garbage, Kv};
-use super::leases::lease::{self, At, Lease, LeaseNews};
+use super::leases::lease::{self, At, Lease};
 use super::table::{Changed, Divisible, Table, Totals};
 use crate::base::ids::Slot;
 use crate::base::slots::SlotRange;
@@ -125,29 +125,6 @@ pub(crate) enum Notice {
     Wake { key: Vec<u8>, topic: Option<Vec<u8>> },
     /// See [`Context::publish`].
     Publish { channel: Vec<u8>, payload: Vec<u8> },
-}
-
-/// A notification for blocked clients and subscribers. Kept for compatibility: the engine does not produce it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum News {
-    /// A lease changed.
-    Lease(LeaseNews),
-    /// A state machine has taken a step.
-    Moved {
-        /// Its name.
-        machine: Vec<u8>,
-        /// The transition: source state, target state, event and action.
-        step: Vec<u8>,
-    },
-    /// A business request has ended.
-    Ended {
-        /// The slot of its key.
-        slot: Slot,
-        /// Its key.
-        key: Vec<u8>,
-        /// Its id.
-        id: Vec<u8>,
-    },
 }
 
 /// The part of a change event that its log entry does not hold, such as the states of a transition.

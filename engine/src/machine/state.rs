@@ -64,7 +64,6 @@ use crate::util::sync::lines::{LineReader, LineWriter};
 use unfinished::Keys;
 use watches::WatchedKeys;
 
-pub use super::module::News;
 pub(crate) use access::{SweepTime, key_end};
 pub(crate) use pins::Preview;
 
@@ -96,7 +95,7 @@ pub struct State {
     /// Where other threads read the keys, if any do.
     lines: Option<Box<LineWriter>>,
     /// Notifications from the most recently applied entries.
-    news: LazyBox<Vec<LeaseNews>>,
+    lease_events: LazyBox<Vec<LeaseNews>>,
     publications: LazyBox<Vec<Publication>>,
     notices: LazyBox<Vec<Notice>>,
     /// Of the last entry applied, until it is taken.
@@ -131,7 +130,7 @@ impl State {
             modules: Modules::default(),
             scrubbed: 0,
             lines: None,
-            news: LazyBox::default(),
+            lease_events: LazyBox::default(),
             publications: LazyBox::default(),
             notices: LazyBox::default(),
             effect: None,
@@ -249,7 +248,7 @@ impl State {
 
     /// Takes what has happened to leases since it was taken last, or entries were applied again.
     pub(crate) fn take_notifications(&mut self) -> Vec<LeaseNews> {
-        self.news.existing_mut().map(core::mem::take).unwrap_or_default()
+        self.lease_events.existing_mut().map(core::mem::take).unwrap_or_default()
     }
 
     /// Returns the messages of the entries applied last, if there are any.
@@ -288,7 +287,7 @@ impl State {
 
     /// Drops undelivered notifications.
     pub fn forget_news(&mut self) {
-        self.news.reset();
+        self.lease_events.reset();
         self.publications.reset();
         self.notices.reset();
         self.effect = None;
@@ -519,14 +518,14 @@ impl State {
                 }
             }
             Target::Leases => {
-                if let Some(news) = self.leases.apply(&mut self.kv, (at, fence), command, answer) {
-                    let channel = [b"lease:", &news.resource[..]].concat();
-                    Publication::push(&mut self.publications, at.id.index, [&channel, &news.message()]);
+                if let Some(event) = self.leases.apply(&mut self.kv, (at, fence), command, answer) {
+                    let channel = [b"lease:", &event.resource[..]].concat();
+                    Publication::push(&mut self.publications, at.id.index, [&channel, &event.message()]);
                     // Every change ends the previous token.
                     if self.module::<Instances>().watches_leases() {
-                        self.modules.edit_one(|all: &mut Instances| all.on_lease_end(at, &news.resource));
+                        self.modules.edit_one(|all: &mut Instances| all.on_lease_end(at, &event.resource));
                     }
-                    self.news.push(news);
+                    self.lease_events.push(event);
                 }
             }
             Target::Requests => self.requests.apply(at, command, answer),
