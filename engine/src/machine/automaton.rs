@@ -19,7 +19,7 @@ mod toml;
 use std::borrow::Cow;
 
 use super::answer::AnswerSink;
-use super::command::{Command, Flags, items, push_item};
+use super::command::{Command, Flags, Opcode, items, push_item};
 use super::leases::lease::{At, shown};
 use super::module::{Details, Effect};
 use super::table::{Record, Table, numbers};
@@ -239,8 +239,11 @@ impl<'a> Occurrence<'a> {
 
     /// Returns the event of a command that applies one.
     fn of(apply: &Command<'a>) -> Option<Self> {
-        let stated = Self::read(if apply.is_extension() { shared::using(apply)?.1 } else { apply.value })?;
-        let is_stamped = apply.flags == APPLY_STAMPED || (apply.is_extension() && apply.time != 0);
+        let (encoded, is_stamped) = match apply.opcode() {
+            Opcode::Basic(_) => (apply.value, apply.flags == APPLY_STAMPED),
+            Opcode::Extension(..) => (shared::using(apply)?.1, apply.time != 0),
+        };
+        let stated = Self::read(encoded)?;
         Some(if is_stamped { Self { at_ns: apply.time, ..stated } } else { stated })
     }
 

@@ -1,7 +1,7 @@
 //! Decides once what kind of request a command is, so that the shard and the leader need not ask its bytes again.
 
-use super::command::{Command, Op};
-use super::extension::{quorum, transaction};
+use super::command::{Command, Module, Op, Opcode};
+use super::extension::transaction;
 use super::{collections, custom, watches};
 
 /// A valid command, with its kind and the write in its envelope.
@@ -106,23 +106,26 @@ pub(crate) fn is_plain_write(command: &Command<'_>) -> bool {
 
 #[inline(always)]
 fn kind_of_write(command: &Command<'_>, inner: &Command<'_>) -> RequestKind {
-    let module = inner.is_extension().then(|| inner.module());
+    let opcode = inner.opcode();
     if command.op == Op::Settle {
         // Its write was prepared when it was proposed, and has only its copies to wait for.
-        return if module == Some(quorum::MODULE) { RequestKind::Quorum } else { RequestKind::Other };
+        let has_quorum = matches!(opcode, Opcode::Extension(Module::Quorum, _));
+        return if has_quorum { RequestKind::Quorum } else { RequestKind::Other };
     }
-    match module {
-        None if is_plain_write(inner) => RequestKind::Keys,
-        None if inner.op.writes_keys() => RequestKind::Amended,
-        None if command.op == Op::SessionTime => RequestKind::Session,
-        Some(custom::MODULE) if custom::takes_version(inner) => RequestKind::Call,
-        Some(custom::MODULE) => RequestKind::Maintenance,
-        Some(transaction::MODULE) if transaction::is_logged_read(command) => RequestKind::LoggedRead,
-        Some(transaction::MODULE) => RequestKind::Transaction,
-        Some(quorum::MODULE) => RequestKind::Quorum,
-        Some(_) if watches::is_bookkeeping(command) => RequestKind::Release,
-        Some(_) if collections::is_write(inner) && !inner.descriptor().is_evaluated => RequestKind::Amended,
-        None | Some(_) => RequestKind::Other,
+    match opcode {
+        Opcode::Basic(_) if is_plain_write(inner) => RequestKind::Keys,
+        Opcode::Basic(op) if op.writes_keys() => RequestKind::Amended,
+        Opcode::Basic(_) if command.op == Op::SessionTime => RequestKind::Session,
+        Opcode::Extension(Module::Instances, _) if custom::takes_version(inner) => RequestKind::Call,
+        Opcode::Extension(Module::Instances, _) => RequestKind::Maintenance,
+        Opcode::Extension(Module::Transaction, _) if transaction::is_logged_read(command) => RequestKind::LoggedRead,
+        Opcode::Extension(Module::Transaction, _) => RequestKind::Transaction,
+        Opcode::Extension(Module::Quorum, _) => RequestKind::Quorum,
+        Opcode::Extension(..) if watches::is_bookkeeping(command) => RequestKind::Release,
+        Opcode::Extension(..) if collections::is_write(inner) && !inner.descriptor().is_evaluated => {
+            RequestKind::Amended
+        }
+        Opcode::Basic(_) | Opcode::Extension(..) => RequestKind::Other,
     }
 }
 

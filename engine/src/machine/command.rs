@@ -23,6 +23,7 @@
 //! Key and value together fit 32 bits; tighter limits are the business of [`crate::config::Config`].
 
 mod op;
+mod opcode;
 
 use core::ops::Range;
 
@@ -33,6 +34,7 @@ use crate::base::ids::LogIndex;
 use crate::protocol::entry::{Entry, EntryKind};
 
 pub use op::Op;
+pub use opcode::{Module, Opcode};
 
 /// What a command may change: see [`Command::changes`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -229,7 +231,8 @@ impl<'a> Command<'a> {
 
     /// Whether it is an [extension envelope](super::extension).
     #[inline]
-    pub(crate) fn is_extension(&self) -> bool {
+    #[must_use]
+    pub fn is_extension(&self) -> bool {
         self.flags == ENVELOPE && matches!(self.op, Op::Machine | Op::MachineInfo)
     }
 
@@ -240,8 +243,8 @@ impl<'a> Command<'a> {
         Self { flags, number: self.time, time: self.time.saturating_sub(wall_now).max(0), ..self }
     }
 
-    /// Returns the module id of an envelope.
-    pub(super) fn module(&self) -> u8 {
+    /// Returns the stored id of the [`Module`] of an envelope, for tables and digests.
+    pub(super) fn module_id(&self) -> u8 {
         self.number.to_le_bytes()[1]
     }
 

@@ -6,7 +6,7 @@
 use core::any::Any;
 
 use super::answer::AnswerSink;
-use super::command::Command;
+use super::command::{Command, Module};
 use super::descriptor::{Descriptor, Keys, UNKNOWN};
 use super::extension::Encoded;
 use super::module::{Context, ModuleState};
@@ -15,7 +15,6 @@ use crate::base::ids::{Epoch, GroupId, LogIndex, Slot};
 use crate::base::slots::SlotRange;
 use crate::base::time::LogTime;
 
-pub(super) const MODULE: u8 = 47;
 const CONFIRM: u8 = 0;
 const NAME: &[u8] = b"mark";
 
@@ -33,7 +32,7 @@ pub(super) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
 pub(crate) fn confirming(mark: ConfirmedMark) -> Encoded {
     let mut arguments = Vec::new();
     mark.encode(&mut arguments);
-    Encoded::new([MODULE, CONFIRM], b"", &arguments, None)
+    Encoded::new((Module::ConfirmedMark, CONFIRM), b"", &arguments, None)
 }
 
 /// One record in the first slot of the group, and one in that of each merged source. A newer mark supersedes those in its slots.

@@ -75,7 +75,7 @@ use core::ops::RangeInclusive;
 pub use catalog::{ActiveVersions, Machines};
 pub(crate) use command::{BLOCKED, Versioned, is_answered_by_machine, is_delete, is_resume, mark_due, wants_positions};
 pub use command::{Call, InvalidId, Maintenance};
-pub(super) use command::{MODULE, describe, is_supervision, takes_version};
+pub(super) use command::{describe, is_supervision, takes_version};
 pub use context::Context;
 pub(crate) use emitter::{EmitScope, Emitter, Obstacle, is_emit, may_add_events};
 pub(crate) use instance::{OVERHEAD_BYTES, TimerBacklog};
@@ -98,6 +98,9 @@ pub const INSTANCE_BYTES_MAX: usize = 64 << 20;
 pub const REPLY_BYTES_MAX: usize = 1 << 20;
 /// The most bytes of one event: its names and values, and 8 for each field.
 pub const EVENT_BYTES_MAX: usize = 64 << 10;
+
+/// The kind of record in the digests of instances.
+const DIGEST_KIND: u8 = super::command::Module::Instances as u8;
 
 /// Why [`Machine::restore`] rejects a snapshot.
 pub type RestoreError = Box<dyn core::error::Error + Send + Sync>;

@@ -9,14 +9,13 @@
 //! some of the keys, and replicas differ in the order of a scan.
 
 use super::answer::AnswerSink;
-use super::command::{Command, Op};
+use super::command::{Command, Module, Op, Opcode};
 use super::descriptor::{Descriptor, Fencing, Keys, Run};
 use super::extension::Encoded;
 use super::keys::kv::{Kv, Moment};
 use crate::base::ids::Slot;
 use crate::base::slots::{hash_tag, slot_of};
 
-pub(super) const MODULE: u8 = 41;
 /// The keyspace event of a flush.
 pub const FLUSH_EVENT: &str = "flushdb";
 
@@ -104,7 +103,7 @@ impl Database {
     /// Builds the write that deletes its keys.
     #[must_use]
     pub fn flush(self) -> Encoded {
-        Encoded::new([MODULE, 0], self.prefix(), b"", None)
+        Encoded::new((Module::Database, 0), self.prefix(), b"", None)
     }
 }
 
@@ -112,7 +111,7 @@ impl Database {
 #[inline]
 #[must_use]
 pub fn is_flush(command: &Command<'_>) -> bool {
-    command.is_extension() && command.module() == MODULE
+    matches!(command.opcode(), Opcode::Extension(Module::Database, _))
 }
 
 /// Whether a command counts, lists or picks the keys of one database. The key of an [`Op::Keys`] may go on beyond the prefix.

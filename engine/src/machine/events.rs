@@ -48,7 +48,7 @@ mod valve;
 pub use command::{
     Heartbeat, InvalidEvent, List, Logged, NewEvent, drop_stream, name_of, options, pending, read, watermark, why,
 };
-pub(super) use command::{MODULE, describe, has_second_revision};
+pub(super) use command::{describe, has_second_revision};
 pub use options::{LatePolicy, MissingPolicy, StreamOptions};
 pub use streams::EventCounts;
 pub(crate) use streams::Streams;

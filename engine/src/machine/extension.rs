@@ -11,8 +11,9 @@
 //!  value   items: the module's arguments, then any number of nested commands
 //! ```
 //!
-//! The module id names a family in `machine::registry`, which describes each subcommand. An envelope is a *leaf* that
-//! accesses values itself, a *wrapper* that adds a rule to nested commands, or a command on its family's own records.
+//! [`Command::opcode`] decodes the two ids. The [`Module`] belongs to a family in `machine::registry`, which describes each
+//! subcommand. An envelope is a *leaf* that accesses values itself, a *wrapper* that adds a rule to nested commands, or a
+//! command on its family's own records.
 //!
 //! Replicas always decode and apply an envelope. A host must not submit one that [needs an upgrade](Command::needs_upgrade).
 //! The leader adds the *marks*, which choose among the rules of different releases: see `machine::legacy`.
@@ -35,7 +36,8 @@ use core::ops::Range;
 use super::collections;
 use super::collections::output::is_consumption;
 use super::command::{
-    Command, ENVELOPE, Flags, HEAD_BYTES, NUMBER_AT, Op, TIME_AT, count_items, edit_each, items, limit_at, push_item,
+    Command, ENVELOPE, Flags, HEAD_BYTES, Module, NUMBER_AT, Op, Opcode, TIME_AT, count_items, edit_each, items,
+    limit_at, push_item,
 };
 use super::descriptor::{Access, Descriptor, Keys, UNKNOWN};
 use super::keys::kv::digest_of_record;
@@ -51,14 +53,14 @@ pub struct Encoded(Vec<u8>);
 
 impl Encoded {
     /// Builds an envelope from its module and subcommand ids, with at most one nested command.
-    pub(super) fn new(id: [u8; 2], key: &[u8], arguments: &[u8], nested: Option<&Command<'_>>) -> Self {
+    pub(super) fn new(id: (Module, u8), key: &[u8], arguments: &[u8], nested: Option<&Command<'_>>) -> Self {
         let mut list = Vec::new();
         nested.inspect(|nested| push_command(&mut list, nested));
         Self::with_list(id, key, arguments, &list)
     }
 
     /// `nested` is a list of items, each an encoded command.
-    fn with_list(id: [u8; 2], key: &[u8], arguments: &[u8], nested: &[u8]) -> Self {
+    fn with_list(id: (Module, u8), key: &[u8], arguments: &[u8], nested: &[u8]) -> Self {
         let start = HEAD_BYTES + key.len();
         let mut bytes = Vec::with_capacity(start + size_of::<u32>() + arguments.len() + nested.len());
         bytes.resize(HEAD_BYTES, 0);
@@ -71,7 +73,7 @@ impl Encoded {
     }
 
     /// As [`Encoded::with_list`], in the buffer of the list.
-    fn in_list(id: [u8; 2], key: &[u8], arguments: &[u8], mut bytes: Vec<u8>) -> Self {
+    fn in_list(id: (Module, u8), key: &[u8], arguments: &[u8], mut bytes: Vec<u8>) -> Self {
         let mut front = [&[0; HEAD_BYTES], key].concat();
         push_item(&mut front, arguments);
         bytes.splice(..0, front);
@@ -81,7 +83,7 @@ impl Encoded {
     }
 
     /// Builds an envelope whose arguments are items.
-    pub(super) fn of_items<'a>(id: [u8; 2], key: &[u8], list: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
+    pub(super) fn of_items<'a>(id: (Module, u8), key: &[u8], list: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
         let (start, len) =
             (HEAD_BYTES + key.len(), list.clone().map(|item| size_of::<u32>() + item.len()).sum::<usize>());
         let mut bytes = Vec::with_capacity(start + size_of::<u32>() + len);
@@ -127,7 +129,7 @@ impl Encoded {
     }
 
     /// Builds an envelope around one command.
-    fn around(id: [u8; 2], arguments: &[u8], command: &Command<'_>) -> Self {
+    fn around(id: (Module, u8), arguments: &[u8], command: &Command<'_>) -> Self {
         Self::new(id, command.routing_key(), arguments, Some(command))
     }
 
@@ -138,14 +140,14 @@ impl Encoded {
     }
 }
 
-pub(super) fn envelope<'a>(id: [u8; 2], key: &'a [u8], value: &'a [u8]) -> Command<'a> {
-    let number = i64::from(u16::from_be_bytes(id));
+pub(super) fn envelope<'a>((module, subcommand): (Module, u8), key: &'a [u8], value: &'a [u8]) -> Command<'a> {
+    let number = module.number(subcommand);
     let write = Command { op: Op::Machine, flags: ENVELOPE, number, time: 0, key, value };
     Command { op: if write.descriptor().access == Access::Read { Op::MachineInfo } else { Op::Machine }, ..write }
 }
 
 /// Appends an envelope whose value, the arguments and nested commands as items, `push_value` appends.
-pub(super) fn push_envelope(out: &mut Vec<u8>, id: [u8; 2], key: &[u8], push_value: impl FnOnce(&mut Vec<u8>)) {
+pub(super) fn push_envelope(out: &mut Vec<u8>, id: (Module, u8), key: &[u8], push_value: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.resize(start + HEAD_BYTES, 0);
     out.extend_from_slice(key);
@@ -161,7 +163,7 @@ fn push_command(list: &mut Vec<u8>, command: &Command<'_>) {
     command.encode_into(list);
 }
 
-/// A decoded envelope.
+/// A command that is an envelope.
 #[derive(Clone, Copy, Debug)]
 pub struct Extension<'a> {
     command: Command<'a>,
@@ -175,43 +177,63 @@ impl<'a> Extension<'a> {
         command.is_extension().then_some(Self { command: *command })
     }
 
-    /// Returns the nested commands in execution order.
+    /// See [`Command::nested`].
     pub fn commands(&self) -> impl Iterator<Item = Command<'a>> + use<'a> {
         self.command.nested()
     }
 
-    /// Whether the nested commands are stored for a later entry instead of being executed by this one.
+    /// See [`Command::defers`].
     #[must_use]
     pub fn defers(&self) -> bool {
-        self.command.descriptor().access == Access::Write && self.command.descriptor().run.is_none()
+        self.command.defers()
     }
 
-    /// Checks the envelope and the nested commands, after the descriptor's own check has bounded their depth.
-    pub(super) fn is_valid(&self, descriptor: &Descriptor) -> bool {
-        let command = &self.command;
-        let Some(nested) = count_items(command.value).and_then(|count| count.checked_sub(1)) else { return false };
-        let may_lack_keys = matches!(descriptor.keys, Keys::Listed(_));
-        let rules = Rules::of(command);
-        u16::try_from(command.number & !MARKS).is_ok()
-            && (!rules.has_optional_token() || is_consumption(command) || super::custom::is_supervision(command))
-            && (!rules.is_unwatched() || collections::keeps_watches(command))
-            && (!rules.is_identifying() || collections::identifies(command))
-            && (rules.reply_limit().is_none() || collections::takes_reply_limit(command))
-            && (!rules.is_unlimited() || collections::grows(command))
-            && (!rules.is_revised() || descriptor.has_revision)
-            && (!rules.is_revised_again() || super::events::has_second_revision(command))
-            && (descriptor.access != Access::Read) == command.op.is_write()
-            && (nested == 0 || !descriptor.keys.are_values())
-            && (!descriptor.keys.are_in_arguments()
-                || descriptor.keys.of(command).next().map_or(may_lack_keys, |key| key == command.key))
-            && (nested == 0 || items(command.value).skip(1).all(|bytes| Command::check(bytes).is_ok()))
+    /// See [`Command::is_transaction`].
+    #[must_use]
+    pub fn is_transaction(&self) -> bool {
+        self.command.is_transaction()
+    }
+
+    /// See [`Command::is_aborted`].
+    #[must_use]
+    pub fn is_aborted(&self) -> bool {
+        self.command.is_aborted()
     }
 }
 
-/// Returns the subcommand id and the arguments of an envelope with this module id.
+impl Command<'_> {
+    /// Whether it is an envelope whose nested commands are stored for a later entry instead of being executed by this one.
+    #[must_use]
+    pub fn defers(&self) -> bool {
+        self.is_extension() && matches!(self.descriptor(), Descriptor { access: Access::Write, run: None, .. })
+    }
+}
+
+/// Checks an envelope and the nested commands, after the descriptor's own check has bounded their depth.
+pub(super) fn is_valid(command: &Command<'_>, descriptor: &Descriptor) -> bool {
+    let Some(nested) = count_items(command.value).and_then(|count| count.checked_sub(1)) else { return false };
+    let may_lack_keys = matches!(descriptor.keys, Keys::Listed(_));
+    let rules = Rules::of(command);
+    u16::try_from(command.number & !MARKS).is_ok()
+        && (!rules.has_optional_token() || is_consumption(command) || super::custom::is_supervision(command))
+        && (!rules.is_unwatched() || collections::keeps_watches(command))
+        && (!rules.is_identifying() || collections::identifies(command))
+        && (rules.reply_limit().is_none() || collections::takes_reply_limit(command))
+        && (!rules.is_unlimited() || collections::grows(command))
+        && (!rules.is_revised() || descriptor.has_revision)
+        && (!rules.is_revised_again() || super::events::has_second_revision(command))
+        && (descriptor.access != Access::Read) == command.op.is_write()
+        && (nested == 0 || !descriptor.keys.are_values())
+        && (!descriptor.keys.are_in_arguments()
+            || descriptor.keys.of(command).next().map_or(may_lack_keys, |key| key == command.key))
+        && (nested == 0 || items(command.value).skip(1).all(|bytes| Command::check(bytes).is_ok()))
+}
+
+/// Returns the subcommand id and the arguments of an envelope of this module.
 #[inline]
-pub(super) fn open<'a>(command: &Command<'a>, module: u8) -> Option<(u8, &'a [u8])> {
-    (command.is_extension() && command.module() == module).then(|| (command.subcommand(), command.arguments()))
+pub(super) fn open<'a>(command: &Command<'a>, module: Module) -> Option<(u8, &'a [u8])> {
+    let Opcode::Extension(own, subcommand) = command.opcode() else { return None };
+    (own == module).then(|| (subcommand, command.arguments()))
 }
 
 /// Returns the nested command if there is exactly one, and it is on the envelope's key.
@@ -222,16 +244,16 @@ fn only_nested<'a>(envelope: &Command<'a>) -> Option<Command<'a>> {
 
 /// Digests the ids and the nested commands of an envelope, with `arguments` in place of its own.
 pub(super) fn digest_with(envelope: &Command<'_>, arguments: &[u8]) -> u64 {
-    let own = digest_of_record(envelope.module(), &[envelope.subcommand()], arguments);
+    let own = digest_of_record(envelope.module_id(), &[envelope.subcommand()], arguments);
     envelope.nested().fold(own, |digest, command| {
-        digest_of_record(envelope.module(), &digest.to_le_bytes(), &command.request_digest().to_le_bytes())
+        digest_of_record(envelope.module_id(), &digest.to_le_bytes(), &command.request_digest().to_le_bytes())
     })
 }
 
 /// Returns the offset and the new bytes of the field that holds the marks of a write, carried or not; `None` if it gets none.
 pub(crate) fn revision(command: &Command<'_>, version: FeatureVersion) -> Option<(Range<usize>, [u8; 8])> {
     let executed = command.executed();
-    Extension::of(&executed)?;
+    let Opcode::Extension(..) = executed.opcode() else { return None };
     let marks = collection_marks(&executed).or_else(|| {
         let revised = if executed.descriptor().has_revision { REVISED } else { 0 };
         let is_revised_again = version >= FeatureVersion::V7 && super::events::has_second_revision(&executed);

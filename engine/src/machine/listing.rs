@@ -16,15 +16,13 @@ use crate::base::ids::Slot;
 use crate::base::slots::{SlotRange, slot_of};
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::automaton::Automata;
-use crate::machine::command::Command;
+use crate::machine::command::{Command, Module, Opcode};
 use crate::machine::custom::Instances;
 use crate::machine::descriptor::{Descriptor, Keys, NamedKeys, UNKNOWN};
 use crate::machine::events::Streams;
 use crate::machine::extension::{Encoded, open};
 use crate::machine::versions::codec;
 use crate::machine::versions::store::Store;
-
-pub(super) const MODULE: u8 = 12;
 
 const MACHINES: u8 = Listed::Machines as u8;
 const STREAMS: u8 = Listed::Streams as u8;
@@ -72,7 +70,7 @@ impl<'a> Listing<'a> {
     /// Builds the read for the partition with these slots.
     #[must_use]
     pub fn build(&self, listed: Listed, partition: SlotRange) -> Encoded {
-        Encoded::new([MODULE, listed as u8], codec::key_in(partition.first), &codec::encode(self), None)
+        Encoded::new((Module::Listing, listed as u8), codec::key_in(partition.first), &codec::encode(self), None)
     }
 
     /// Combines the answers of all partitions into a map: up to `count` `items`, and the name to continue after as `next`,
@@ -169,18 +167,18 @@ impl<'a> Row<'a> {
 /// Builds the read of a machine's state and rules.
 #[must_use]
 pub fn machine_info(machine: &[u8]) -> Encoded {
-    Encoded::new([MODULE, MACHINE_INFO], machine, b"", None)
+    Encoded::new((Module::Listing, MACHINE_INFO), machine, b"", None)
 }
 
 /// Whether a command must reach every group of its partition.
 pub(crate) fn is_group_wide(command: &Command<'_>) -> bool {
-    open(command, MODULE).is_some_and(|(subcommand, _)| subcommand != MACHINE_INFO)
+    matches!(command.opcode(), Opcode::Extension(Module::Listing, subcommand) if subcommand != MACHINE_INFO)
 }
 
 pub(super) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
     const LIST: Descriptor =
         Descriptor { is_valid: Some(|list| list.nested().next().is_none()), ..Descriptor::read("sm|list", Keys::All) };
-    Some(match open(command, MODULE)?.0 {
+    Some(match open(command, Module::Listing)?.0 {
         MACHINES => &LIST,
         STREAMS => &Descriptor { name: "event|list", ..LIST },
         VERSIONED_KEYS => &Descriptor { name: "vv|list", ..LIST },

@@ -13,10 +13,10 @@ use core::ops::Bound;
 
 use super::answer::{Answer, AnswerSink};
 use super::collections;
-use super::command::{Change, Command, Flags, Op, count_items, items, push_item};
+use super::command::{Change, Command, Flags, Module, Op, Opcode, count_items, items, push_item};
 use super::descriptor::{Descriptor, Keys, UNKNOWN};
+use super::extension::Encoded;
 use super::extension::eviction::is_eviction;
-use super::extension::{Encoded, conditional};
 use super::keys::commands::text_bytes;
 use super::keys::kv::FIELD_OVERHEAD_BYTES;
 use super::keys::stored::StoredValue;
@@ -32,7 +32,6 @@ pub use write_set::{Unstored, WriteSet};
 pub(super) use writes::Writes;
 pub(crate) use writes::record_lost;
 
-pub(super) const MODULE: u8 = 46;
 const PIN: u8 = 0;
 const UNPIN: u8 = 1;
 const LOAD_TEXT: u8 = 2;
@@ -263,31 +262,31 @@ impl ModuleState for PinTable {
 
 /// Builds the entry that pins a key with a write set. A key that is pinned for a write keeps the one that it has.
 pub(crate) fn tracking(key: &[u8], pin: Pin) -> Encoded {
-    Encoded::new([MODULE, TRACK], key, &[pin as u8], None)
+    Encoded::new((Module::ReadThrough, TRACK), key, &[pin as u8], None)
 }
 
 /// As [`tracking`], for a key whose row expires with it.
 pub(crate) fn tracking_expiry(key: &[u8], pin: Pin) -> Encoded {
-    Encoded::new([MODULE, REPIN], key, &[pin as u8 | EXPIRES_ROW], None)
+    Encoded::new((Module::ReadThrough, REPIN), key, &[pin as u8 | EXPIRES_ROW], None)
 }
 
 /// As [`tracking`], and counts the parts that the database has `lost` as written again.
 pub(crate) fn repinning(key: &[u8], pin: Pin, lost: &WriteSet) -> Encoded {
     let mut arguments = vec![pin as u8];
     lost.encode(&mut arguments);
-    Encoded::new([MODULE, REPIN], key, &arguments, None)
+    Encoded::new((Module::ReadThrough, REPIN), key, &arguments, None)
 }
 
 /// As [`tracking`], and flags the copy as stale until the key is unpinned.
 pub(crate) fn pinning_stale(key: &[u8], pin: Pin) -> Encoded {
-    Encoded::new([MODULE, REPIN], key, &[pin as u8 | STALE], None)
+    Encoded::new((Module::ReadThrough, REPIN), key, &[pin as u8 | STALE], None)
 }
 
 /// Builds the entry that pins a key without a write set, or removes its pin.
 pub(crate) fn pinning(key: &[u8], pin: Option<Pin>) -> Encoded {
     match pin {
-        Some(pin) => Encoded::new([MODULE, PIN], key, &[pin as u8], None),
-        None => Encoded::new([MODULE, UNPIN], key, b"", None),
+        Some(pin) => Encoded::new((Module::ReadThrough, PIN), key, &[pin as u8], None),
+        None => Encoded::new((Module::ReadThrough, UNPIN), key, b"", None),
     }
 }
 
@@ -295,7 +294,7 @@ pub(crate) fn pinning(key: &[u8], pin: Option<Pin>) -> Encoded {
 pub(crate) fn loading(key: &[u8], row: &StoredValue, ttl_ns: Option<i64>) -> Option<Encoded> {
     let entry = match row {
         _ if ttl_ns.is_some_and(|ttl| ttl <= 0) => None,
-        StoredValue::Text(text) => Some(Encoded::new([MODULE, LOAD_TEXT], key, text, None)),
+        StoredValue::Text(text) => Some(Encoded::new((Module::ReadThrough, LOAD_TEXT), key, text, None)),
         StoredValue::Hash(fields) if fields.is_empty() => None,
         StoredValue::Hash(fields) => {
             let mut list = Vec::new();
@@ -303,7 +302,7 @@ pub(crate) fn loading(key: &[u8], row: &StoredValue, ttl_ns: Option<i64>) -> Opt
                 push_item(&mut list, field);
                 push_item(&mut list, value);
             }
-            Some(Encoded::new([MODULE, LOAD_HASH], key, &list, None))
+            Some(Encoded::new((Module::ReadThrough, LOAD_HASH), key, &list, None))
         }
     };
     entry.map(|entry| entry.with_time(ttl_ns.unwrap_or(0)))
@@ -318,7 +317,8 @@ pub(crate) enum Internal {
 
 impl Internal {
     pub(crate) fn of(command: &Command<'_>) -> Option<Self> {
-        (command.is_extension() && command.module() == MODULE).then(|| match command.subcommand() {
+        let Opcode::Extension(Module::ReadThrough, subcommand) = command.opcode() else { return None };
+        Some(match subcommand {
             LOAD_TEXT | LOAD_HASH => Self::Load,
             _ => Self::Pin(Pinned::decode(command.arguments()).map(|pinned| pinned.pin)),
         })
@@ -345,7 +345,7 @@ pub(crate) fn visit_needs<'a>(command: &Command<'a>, visit: &mut dyn FnMut(&'a [
             let need = need_of(command);
             keys.of(command).for_each(|key| visit(key, need));
         }
-    } else if command.module() == conditional::MODULE {
+    } else if let Opcode::Extension(Module::Conditional, _) = command.opcode() {
         visit(command.key, Need::Value);
     } else {
         command.nested().for_each(|nested| visit_needs(&nested, visit));
@@ -368,7 +368,8 @@ pub(crate) fn only_deletes(command: &Command<'_>) -> bool {
     if command.is_leaf() {
         command.op == Op::Delete
     } else {
-        command.module() != conditional::MODULE && command.nested().all(|nested| only_deletes(&nested))
+        !matches!(command.opcode(), Opcode::Extension(Module::Conditional, _))
+            && command.nested().all(|nested| only_deletes(&nested))
     }
 }
 

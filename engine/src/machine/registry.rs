@@ -8,7 +8,7 @@ use core::hash::{Hash, Hasher};
 use super::answer::AnswerSink;
 use super::automaton::shared::{self, Definitions};
 use super::collections::inspection;
-use super::command::{Command, Op};
+use super::command::{Command, Module, Op};
 use super::confirmed_mark::{self, MarkTable};
 use super::database;
 use super::descriptor::Descriptor;
@@ -35,54 +35,48 @@ const FAMILIES: &[Family] = &[
     Family::of_ops(&[Op::Hosted, Op::HostedInfo], legacy::describe_hosted, Target::Hosted),
     Family::of_ops(leases::OPS, leases::describe, Target::Leases),
     Family::of_ops(idempotency::OPS, idempotency::describe, Target::Requests),
-    Family::of_envelopes(floor::MODULE, floor::describe, Target::Requests),
+    Family::of_envelopes(&[Module::Floor], floor::describe, Target::Requests),
     Family::of_ops(pending::OPS, pending::describe, Target::module::<pending::WaitingList>()),
-    Family::of_envelopes(transaction::MODULE, transaction::describe, Target::Keys),
-    Family::of_envelopes(conditional::MODULE, conditional::describe, Target::Keys),
-    Family::of_envelopes(decimal::MODULE, decimal::describe, Target::Keys),
-    Family::of_envelopes(quorum::MODULE, quorum::describe, Target::Keys),
-    Family::of_envelopes(routing::MODULE, routing::describe, Target::Keys),
-    Family::of_envelopes(events::MODULE, events::describe, Target::module::<events::Streams>()),
-    Family::of_envelopes(versions::MODULE, versions::describe, Target::module::<versions::store::Store>()),
-    Family::of_envelopes(shared::MODULE, shared::describe, Target::module::<Definitions>()),
+    Family::of_envelopes(&[Module::Transaction], transaction::describe, Target::Keys),
+    Family::of_envelopes(&[Module::Conditional], conditional::describe, Target::Keys),
+    Family::of_envelopes(&[Module::Decimal], decimal::describe, Target::Keys),
+    Family::of_envelopes(&[Module::Quorum], quorum::describe, Target::Keys),
+    Family::of_envelopes(&[Module::Routing], routing::describe, Target::Keys),
+    Family::of_envelopes(&[Module::Events], events::describe, Target::module::<events::Streams>()),
+    Family::of_envelopes(&[Module::Versions], versions::describe, Target::module::<versions::store::Store>()),
+    Family::of_envelopes(&[Module::Definitions], shared::describe, Target::module::<Definitions>()),
     Family {
-        module: Some(shared::APPLY_MODULE),
+        modules: &[Module::Automata],
         ..Family::of_ops(&[Op::Machine, Op::MachineInfo], automaton::describe, Target::module::<automaton::Automata>())
     },
-    Family::of_envelopes(listing::MODULE, listing::describe, Target::Listing),
-    Family::of_envelopes(custom::MODULE, custom::describe, Target::module::<custom::Instances>()),
-    Family {
-        module_count: collections::MODULE_COUNT,
-        ..Family::of_envelopes(collections::MODULE, collections::describe, Target::Keys)
-    },
-    Family::of_envelopes(read_through::MODULE, read_through::describe, Target::module::<PinTable>()),
-    Family::of_envelopes(confirmed_mark::MODULE, confirmed_mark::describe, Target::module::<MarkTable>()),
-    Family::of_envelopes(evaluation::MODULE, evaluation::describe, Target::Keys),
-    Family {
-        module_count: collections::STRINGS_MODULE_COUNT,
-        ..Family::of_envelopes(collections::STRINGS_MODULE, collections::describe, Target::Keys)
-    },
-    Family::of_envelopes(database::MODULE, database::describe, Target::Keys),
-    Family::of_envelopes(eviction::MODULE, eviction::describe, Target::Keys),
-    Family::of_envelopes(inspection::MODULE, inspection::describe, Target::Keys),
-    Family::of_envelopes(watches::MODULE, watches::describe, Target::module::<WatchTable>()),
+    Family::of_envelopes(&[Module::Listing], listing::describe, Target::Listing),
+    Family::of_envelopes(&[Module::Instances], custom::describe, Target::module::<custom::Instances>()),
+    Family::of_envelopes(collections::MODULES, collections::describe, Target::Keys),
+    Family::of_envelopes(&[Module::ReadThrough], read_through::describe, Target::module::<PinTable>()),
+    Family::of_envelopes(&[Module::ConfirmedMark], confirmed_mark::describe, Target::module::<MarkTable>()),
+    Family::of_envelopes(&[Module::Evaluation], evaluation::describe, Target::Keys),
+    Family::of_envelopes(&[Module::Bitmaps, Module::HyperLogLogs], collections::describe, Target::Keys),
+    Family::of_envelopes(&[Module::Database], database::describe, Target::Keys),
+    Family::of_envelopes(&[Module::Eviction], eviction::describe, Target::Keys),
+    Family::of_envelopes(&[Module::Inspection], inspection::describe, Target::Keys),
+    Family::of_envelopes(&[Module::Watches], watches::describe, Target::module::<WatchTable>()),
     #[cfg(feature = "testing")]
-    Family::of_envelopes(example::MODULE, example::describe, Target::Keys),
+    Family::of_envelopes(&[Module::Example], example::describe, Target::Keys),
 ];
 
 /// Indexes into [`FAMILIES`], by operation and by module id.
 static INDEXES: ([u8; 256], [u8; 256]) = {
     let (mut by_op, mut by_module, mut index) = ([0; 256], [0; 256], 0);
     while (index as usize) < FAMILIES.len() {
-        let Family { mut ops, module, module_count: mut count, .. } = FAMILIES[index as usize];
+        let Family { mut ops, mut modules, .. } = FAMILIES[index as usize];
         while let [op, rest @ ..] = ops {
             by_op[*op as usize] = index;
             ops = rest;
         }
-        while let (Some(first), 1..) = (module, count) {
-            count -= 1;
-            assert!(by_module[(first + count) as usize] == 0, "two families have one module id");
-            by_module[(first + count) as usize] = index;
+        while let [module, rest @ ..] = modules {
+            assert!(by_module[*module as usize] == 0, "two families have one module");
+            by_module[*module as usize] = index;
+            modules = rest;
         }
         index += 1;
     }
@@ -104,10 +98,7 @@ static POSITIONS: [Option<u8>; FAMILIES.len()] = {
 
 pub(super) struct Family {
     ops: &'static [Op],
-    /// The id in its envelopes, which is part of the log format.
-    module: Option<u8>,
-    /// How many ids it has from that on.
-    module_count: u8,
+    modules: &'static [Module],
     /// Returns `None` for an unknown subcommand. The command may not be validated yet.
     describe: Describe,
     pub(super) target: Target,
@@ -118,11 +109,11 @@ type Describe = fn(&Command<'_>) -> Option<&'static Descriptor>;
 impl Family {
     /// A family from before envelopes. [`Op`] is closed, so there will be no more of these.
     const fn of_ops(ops: &'static [Op], describe: Describe, target: Target) -> Self {
-        Self { ops, module: None, module_count: 1, describe, target }
+        Self { ops, modules: &[], describe, target }
     }
 
-    const fn of_envelopes(module: u8, describe: Describe, target: Target) -> Self {
-        Self { ops: &[], module: Some(module), module_count: 1, describe, target }
+    const fn of_envelopes(modules: &'static [Module], describe: Describe, target: Target) -> Self {
+        Self { ops: &[], modules, describe, target }
     }
 }
 
@@ -174,7 +165,7 @@ fn describe(command: &Command<'_>) -> &'static Descriptor {
 #[inline]
 fn index_of(command: &Command<'_>) -> usize {
     usize::from(if command.is_extension() {
-        INDEXES.1[usize::from(command.module())]
+        INDEXES.1[usize::from(command.module_id())]
     } else {
         INDEXES.0[command.op as usize]
     })
@@ -219,7 +210,7 @@ impl Modules {
     pub(super) fn get<S: Any>(&self) -> &S {
         // The leader needs the instances several times for each call, so they are spared the search.
         let is_known = TypeId::of::<S>() == TypeId::of::<custom::Instances>();
-        let position = POSITIONS[usize::from(INDEXES.1[usize::from(custom::MODULE)])].filter(|_| is_known);
+        let position = POSITIONS[usize::from(INDEXES.1[Module::Instances as usize])].filter(|_| is_known);
         find_state(&self.states[position.map_or(0, usize::from)..])
     }
 

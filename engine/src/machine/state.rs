@@ -35,7 +35,6 @@ use super::collections;
 use super::command::{Change, Command, Op};
 use super::custom::{Instances, Machines, wants_positions};
 use super::extension::evaluation::logged_messages;
-use super::extension::transaction;
 use super::hosted::Maker;
 use super::idempotency::source::{self, Turn};
 use super::idempotency::{Attempt, Requests, floor, request};
@@ -483,7 +482,7 @@ impl State {
             && command.is_deferrable()
             && let Some(resource) = lease::staging(&self.leases.table, at, command)
         {
-            if transaction::within(command).is_some() {
+            if command.executed().is_transaction() {
                 return answer.error(STAGED_TRANSACTION);
             } else if collections::is_pop(command) {
                 return answer.error(evaluation::STAGED_REPLY);

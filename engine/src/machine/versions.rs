@@ -12,15 +12,13 @@ pub(crate) mod write;
 
 use serde::Serialize;
 
-use super::command::Command;
+use super::command::{Command, Module};
 use super::descriptor::{Access, Descriptor, INTERNAL, Keys};
 use super::extension::{Encoded, open};
 use super::table::RECORD_OVERHEAD_BYTES;
 use crate::base::slots::slot_of;
 
 use write::Operation;
-
-pub(super) const MODULE: u8 = 5;
 
 /// What an envelope of this module carries. The numbers are part of the log and wire formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,13 +36,13 @@ pub(crate) enum Kind {
 impl Kind {
     /// Returns the kind and the arguments of a command of this module.
     pub(crate) fn of<'a>(command: &Command<'a>) -> Option<(Self, &'a [u8])> {
-        let (subcommand, arguments) = open(command, MODULE)?;
+        let (subcommand, arguments) = open(command, Module::Versions)?;
         let kinds = [Self::Read, Self::Write, Self::Operation, Self::Message];
         Some((*kinds.get(usize::from(subcommand))?, arguments))
     }
 
     pub(crate) fn encode(self, key: &[u8], arguments: &impl Serialize) -> Encoded {
-        Encoded::new([MODULE, self as u8], key, &codec::encode(arguments), None)
+        Encoded::new((Module::Versions, self as u8), key, &codec::encode(arguments), None)
     }
 }
 

@@ -22,9 +22,9 @@ use core::ops::Bound;
 use core::time::Duration;
 
 use super::answer::{Answer, AnswerSink};
-use super::command::{Command, Op, count_items};
+use super::command::{Command, Module, Op, Opcode, count_items};
 use super::descriptor::{Access, Descriptor, Keys, RecordChange, UNKNOWN};
-use super::extension::transaction::{self, Transaction, push_watch, watches_in};
+use super::extension::transaction::{Transaction, push_watch, watches_in};
 use super::extension::{Encoded, open};
 use super::keys::kv::digest_of_key;
 use super::module::{Append, Context, ModuleState};
@@ -33,7 +33,6 @@ use super::versions::write::Operation;
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::time::{LogTime, nanos};
 
-pub(super) const MODULE: u8 = 60;
 const REGISTER: u8 = 0;
 const RELEASE: u8 = 1;
 
@@ -60,18 +59,18 @@ pub fn registered_at(answer: &[u8]) -> Option<EntryId> {
 
 #[inline]
 pub(crate) fn is_request(command: &Command<'_>) -> bool {
-    command.op == Op::MachineInfo && command.time == WATCHING && transaction::within(command).is_some()
+    command.is_transaction() && !command.op.is_write() && command.time == WATCHING
 }
 
 /// Whether a command registers or releases watches. No other command can see its effect.
 #[inline]
 pub(crate) fn is_bookkeeping(command: &Command<'_>) -> bool {
-    open(command, MODULE).is_some()
+    matches!(command.opcode(), Opcode::Extension(Module::Watches, _))
 }
 
 /// Returns the watches that a command registers or releases.
 pub(crate) fn listed<'a>(command: &Command<'a>) -> impl Iterator<Item = (&'a [u8], EntryId)> + use<'a> {
-    watches_in(open(command, MODULE).map_or(&[], |(_, list)| list))
+    watches_in(open(command, Module::Watches).map_or(&[], |(_, list)| list))
 }
 
 /// Calls `visit` for the name of each record, such as a state machine, that an [executed](Command::executed) write may change.
@@ -122,7 +121,7 @@ impl WatchList {
 
     fn encode(&self, subcommand: u8) -> Encoded {
         let key = watches_in(&self.0).next().map(|(key, _)| key);
-        Encoded::new([MODULE, subcommand], key.unwrap_or_default(), &self.0, None)
+        Encoded::new((Module::Watches, subcommand), key.unwrap_or_default(), &self.0, None)
     }
 }
 

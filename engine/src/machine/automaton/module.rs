@@ -4,7 +4,7 @@ use super::{Automaton, Chart, MachineVerb, Moved, Occurrence, RULES_MAX, STEP_BY
 use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::{Command, Flags};
+use crate::machine::command::{Command, Flags, Opcode};
 use crate::machine::descriptor::{Descriptor, Fencing, Keys, Right};
 use crate::machine::growth::record_bytes;
 use crate::machine::module::{Context, ModuleState, find_state};
@@ -13,8 +13,8 @@ use crate::machine::table::{Divisible, Table, Totals};
 pub(in crate::machine) type Automata = Table<Automaton>;
 
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
-    if command.is_extension() {
-        return (command.subcommand() == 0).then_some(&APPLY_USING);
+    if let Opcode::Extension(_, subcommand) = command.opcode() {
+        return (subcommand == 0).then_some(&APPLY_USING);
     }
     match (command.op.is_write(), command.flags.0) {
         (true, verb) => WRITES.get(usize::from(verb)),

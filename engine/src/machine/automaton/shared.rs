@@ -19,7 +19,7 @@ use crate::base::ids::Slot;
 use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::{Command, items, push_item};
+use crate::machine::command::{Command, Module, Opcode, items, push_item};
 use crate::machine::descriptor::{Descriptor, Keys};
 use crate::machine::extension::{Encoded, open};
 use crate::machine::growth::record_bytes;
@@ -28,11 +28,6 @@ use crate::machine::leases::lease::shown;
 use crate::machine::module::{Context, ModuleState};
 use crate::machine::table::{AnyTable as _, Changed, Divisible, Record, Table, Totals};
 use crate::machine::versions::codec::key_in;
-
-/// The module of the definitions.
-pub(in crate::machine) const MODULE: u8 = 10;
-/// The module of [`apply_using`], which belongs to the machines.
-pub(in crate::machine) const APPLY_MODULE: u8 = 11;
 
 const CREATE: u8 = 0;
 const REPLACE: u8 = 1;
@@ -64,19 +59,19 @@ pub fn share(partition: SlotRange, name: &[u8], chart: &Chart<'_>, if_different:
         IfDifferent::Refuse => (CREATE, 0),
         IfDifferent::Replace { wall_ns } => (REPLACE, wall_ns),
     };
-    Encoded::new([MODULE, verb], key_in(partition.first), &pair(name, &bytes), None).with_time(wall_ns)
+    Encoded::new((Module::Definitions, verb), key_in(partition.first), &pair(name, &bytes), None).with_time(wall_ns)
 }
 
 /// Builds the command that deletes a definition from one partition; see [`share`].
 #[must_use]
 pub fn unshare(partition: SlotRange, name: &[u8]) -> Encoded {
-    Encoded::new([MODULE, DELETE], key_in(partition.first), &pair(name, b""), None)
+    Encoded::new((Module::Definitions, DELETE), key_in(partition.first), &pair(name, b""), None)
 }
 
 /// Builds the read of a definition as TOML, or without a name, of the names of all definitions. It goes to slot 0.
 #[must_use]
 pub fn read(name: Option<&[u8]>) -> Encoded {
-    Encoded::new([MODULE, READ], key_in(Slot(0)), name.unwrap_or_default(), None)
+    Encoded::new((Module::Definitions, READ), key_in(Slot(0)), name.unwrap_or_default(), None)
 }
 
 /// Builds the command that applies an event to `machine` under a shared definition, and creates the machine if needed.
@@ -85,7 +80,7 @@ pub fn read(name: Option<&[u8]>) -> Encoded {
 pub fn apply_using(machine: &[u8], event: &Occurrence<'_>, definition: &[u8], received_ns: Option<i64>) -> Encoded {
     let mut bytes = Vec::new();
     event.encode(&mut bytes);
-    Encoded::new([APPLY_MODULE, 0], machine, &pair(definition, &bytes), None).with_time(received_ns.unwrap_or(0))
+    Encoded::new((Module::Automata, 0), machine, &pair(definition, &bytes), None).with_time(received_ns.unwrap_or(0))
 }
 
 /// Returns a write of this module as the words of a client command.
@@ -99,7 +94,7 @@ pub fn describe_entry(command: &Command<'_>) -> Option<Vec<Vec<u8>>> {
         args.extend(words(&[b"AT", event.at_ns.to_string().as_bytes(), b"USING", name]));
         return Some(args);
     }
-    let (verb, arguments) = open(command, MODULE)?;
+    let (verb, arguments) = open(command, Module::Definitions)?;
     let (name, chart) = split(arguments)?;
     if verb == DELETE {
         return Some(words(&[b"SM", b"UNSHARE", name]));
@@ -111,12 +106,12 @@ pub fn describe_entry(command: &Command<'_>) -> Option<Vec<Vec<u8>>> {
 
 /// Returns the definition that a command of [`apply_using`] names, and its encoded event.
 pub(super) fn using<'a>(command: &Command<'a>) -> Option<(&'a [u8], &'a [u8])> {
-    split(open(command, APPLY_MODULE)?.1)
+    split(open(command, Module::Automata)?.1)
 }
 
 /// Whether a command must reach every group of its partition.
 pub(crate) fn is_group_wide(command: &Command<'_>) -> bool {
-    open(command, MODULE).is_some_and(|(verb, _)| verb != READ)
+    matches!(command.opcode(), Opcode::Extension(Module::Definitions, verb) if verb != READ)
 }
 
 fn pair(name: &[u8], content: &[u8]) -> Vec<u8> {
@@ -135,7 +130,7 @@ fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
     const SHARE: Descriptor =
         Descriptor { is_valid: Some(is_valid), ..Descriptor::write("sm|share", Keys::All, record_bytes) };
-    match open(command, MODULE)?.0 {
+    match open(command, Module::Definitions)?.0 {
         CREATE | REPLACE => Some(&SHARE),
         DELETE => Some(&Descriptor { name: "sm|unshare", growth: |_| 0, ..SHARE }),
         READ => Some(&const { Descriptor { is_valid: Some(is_valid), ..Descriptor::read("sm|shared", Keys::All) } }),

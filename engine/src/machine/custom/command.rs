@@ -16,15 +16,13 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, LogIndex};
 use crate::machine::application::{ApplicationId, Contents, Lifetime};
 use crate::machine::carried::Carried;
-use crate::machine::command::{Command, ENVELOPE, HEAD_BYTES, Op, TIME_AT, push_item};
+use crate::machine::command::{Command, ENVELOPE, HEAD_BYTES, Module, Op, Opcode, TIME_AT, push_item};
 use crate::machine::descriptor::{Descriptor, Fencing, Keys, RecordChange, Right};
 use crate::machine::extension::{Encoded, open};
 use crate::machine::keys::precopy::{push_item_with, split_item};
 use crate::machine::legacy::{FIRES_ALL, POLLS, Rules, SHORT};
 use crate::machine::request::REQUEST_ID_BYTES_MAX;
 use crate::machine::table::numbers;
-
-pub(in crate::machine) const MODULE: u8 = 13;
 
 const CALL: u8 = 0;
 const QUERY: u8 = 1;
@@ -115,8 +113,7 @@ impl<'a> Call<'a> {
         buffer.extend_from_slice(key);
         push_item_with(buffer, |arguments| self.push_arguments(arguments));
         let op = if self.is_write() { Op::Machine } else { Op::MachineInfo };
-        let (number, value) =
-            (u16::from_be_bytes([MODULE, subcommand]).into(), &buffer[id_len + HEAD_BYTES + key.len()..]);
+        let (number, value) = (Module::Instances.number(subcommand), &buffer[id_len + HEAD_BYTES + key.len()..]);
         let head = Command { op, flags: ENVELOPE, number, time: 0, key, value }.head();
         buffer[id_len..][..HEAD_BYTES].copy_from_slice(&head);
         let (request, encoded) = buffer.split_at(id_len);
@@ -133,7 +130,7 @@ impl<'a> Call<'a> {
     pub fn encode(&self) -> Encoded {
         let mut arguments = Vec::new();
         self.push_arguments(&mut arguments);
-        Encoded::new([MODULE, self.subcommand], self.key, &arguments, None)
+        Encoded::new((Module::Instances, self.subcommand), self.key, &arguments, None)
     }
 
     /// Whether it is an input, as opposed to a query.
@@ -153,7 +150,7 @@ impl<'a> Call<'a> {
     #[inline]
     #[must_use]
     pub fn arguments_of(command: &Command<'a>) -> Option<(&'a [u8], &'a [u8])> {
-        let (CALL | QUERY | QUERY_WITH_POSITIONS, arguments) = open(command, MODULE)? else { return None };
+        let (CALL | QUERY | QUERY_WITH_POSITIONS, arguments) = open(command, Module::Instances)? else { return None };
         user::split(arguments).map(|(machine, _, input)| (machine, input))
     }
 
@@ -183,7 +180,7 @@ impl Maintenance {
     /// Builds the command for the instance under `key`.
     #[must_use]
     pub fn encode(self, key: &[u8]) -> Encoded {
-        Encoded::new([MODULE, self as u8], key, b"", None)
+        Encoded::new((Module::Instances, self as u8), key, b"", None)
     }
 
     /// Returns what a command does, if it is one of these.
@@ -233,7 +230,7 @@ pub(super) enum Request<'a> {
 
 impl<'a> Request<'a> {
     pub(super) fn of(command: &Command<'a>) -> Option<Self> {
-        let (subcommand, arguments) = open(command, MODULE)?;
+        let (subcommand, arguments) = open(command, Module::Instances)?;
         let rules = Rules::of(command);
         let named = || split_item(arguments).filter(|(machine, _)| is_valid_name(machine));
         let versioned = |is_call: bool| {
@@ -307,18 +304,18 @@ impl<'a> Versioned<'a> {
 
 /// Whether a command is a [`Versioned`] write.
 pub(in crate::machine) fn takes_version(command: &Command<'_>) -> bool {
-    matches!(open(command, MODULE), Some((CALL | UPGRADE, _)))
+    matches!(command.opcode(), Opcode::Extension(Module::Instances, CALL | UPGRADE))
 }
 
 /// Whether the answer to a command comes from a machine.
 pub(crate) fn is_answered_by_machine(command: &Command<'_>) -> bool {
-    matches!(open(command, MODULE), Some((CALL | LOAD, _)))
+    matches!(command.opcode(), Opcode::Extension(Module::Instances, CALL | LOAD))
 }
 
 /// Marks an encoded command that is due: the end of an audit with [`POLLS`] if the host
 /// `runs_chores`, and a wake entry as [`SHORT`].
 pub(crate) fn mark_due(bytes: &mut [u8], _version: FeatureVersion, runs_chores: bool) {
-    let mark = match Command::decode(bytes).ok().and_then(|command| open(&command, MODULE)) {
+    let mark = match Command::decode(bytes).ok().and_then(|command| open(&command, Module::Instances)) {
         Some((VERIFY, _)) if runs_chores => POLLS,
         Some((WAKE, _)) => SHORT,
         _ => return,
@@ -328,30 +325,30 @@ pub(crate) fn mark_due(bytes: &mut [u8], _version: FeatureVersion, runs_chores: 
 
 #[inline]
 pub(crate) fn wants_positions(command: &Command<'_>) -> bool {
-    matches!(open(command, MODULE), Some((QUERY_WITH_POSITIONS, _)))
+    matches!(command.opcode(), Opcode::Extension(Module::Instances, QUERY_WITH_POSITIONS))
 }
 
 pub(crate) fn is_call(command: &Command<'_>) -> bool {
-    matches!(open(command, MODULE), Some((CALL, _)))
+    matches!(command.opcode(), Opcode::Extension(Module::Instances, CALL))
 }
 
 /// Whether a command, carried or not, deletes an instance.
 pub(crate) fn is_delete(command: &Command<'_>) -> bool {
-    matches!(open(&command.executed(), MODULE), Some((DELETE, _)))
+    matches!(command.executed().opcode(), Opcode::Extension(Module::Instances, DELETE))
 }
 
 /// Whether a command, carried or not, resumes an instance.
 pub(crate) fn is_resume(command: &Command<'_>) -> bool {
-    matches!(open(&command.executed(), MODULE), Some((RESUME, _)))
+    matches!(command.executed().opcode(), Opcode::Extension(Module::Instances, RESUME))
 }
 
 /// Whether it is an operator's write that needs no fencing token, as it leaves the machine's state alone.
 pub(in crate::machine) fn is_supervision(command: &Command<'_>) -> bool {
-    matches!(open(command, MODULE), Some((FREEZE | RESUME | journal::SWITCH, _)))
+    matches!(command.opcode(), Opcode::Extension(Module::Instances, FREEZE | RESUME | journal::SWITCH))
 }
 
 pub(super) fn fault(key: &[u8], generation: LogIndex, reason: &str) -> Encoded {
-    Encoded::new([MODULE, FREEZE], key, &[&generation.0.to_le_bytes(), reason.as_bytes()].concat(), None)
+    Encoded::new((Module::Instances, FREEZE), key, &[&generation.0.to_le_bytes(), reason.as_bytes()].concat(), None)
 }
 
 pub(super) fn upgrade(key: &[u8], machine: &str) -> Encoded {
@@ -360,15 +357,15 @@ pub(super) fn upgrade(key: &[u8], machine: &str) -> Encoded {
 
 /// The deadline only keeps the leader from taking it for an earlier one that is still in flight.
 pub(super) fn wake(key: &[u8], deadline: u64) -> Encoded {
-    Encoded::new([MODULE, WAKE], key, &deadline.to_le_bytes(), None)
+    Encoded::new((Module::Instances, WAKE), key, &deadline.to_le_bytes(), None)
 }
 
 pub(super) fn seal(key: &[u8]) -> Encoded {
-    Encoded::new([MODULE, SEAL], key, b"", None)
+    Encoded::new((Module::Instances, SEAL), key, b"", None)
 }
 
 pub(super) fn verify(key: &[u8], sealed: LogIndex, digest: u64) -> Encoded {
-    Encoded::new([MODULE, VERIFY], key, [sealed.0, digest].map(u64::to_le_bytes).as_flattened(), None)
+    Encoded::new((Module::Instances, VERIFY), key, [sealed.0, digest].map(u64::to_le_bytes).as_flattened(), None)
 }
 
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
@@ -386,7 +383,7 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
     const TIMERS: Descriptor = Descriptor { record_change: RecordChange::Always, ..AUDIT };
     const INPUT: Descriptor =
         Descriptor { name: "machine.call", right: Right::Both, fencing: Fencing::Required, ..WRITE };
-    Some(match open(command, MODULE)?.0 {
+    Some(match open(command, Module::Instances)?.0 {
         CALL => &INPUT,
         EMIT => &emitter::DESCRIPTOR,
         QUERY | QUERY_WITH_POSITIONS => &READ,

@@ -7,7 +7,7 @@ use super::outbox::Output;
 use super::outside::Outside;
 use super::timers::{DEFERRED, Timers};
 use super::wall_time::WallTime;
-use super::{MODULE, REPLY_BYTES_MAX};
+use super::{DIGEST_KIND, REPLY_BYTES_MAX};
 use crate::base::ids::EntryId;
 use crate::base::slots::slot_of;
 use crate::base::time::{earlier, nanos};
@@ -87,7 +87,7 @@ impl<'a> Context<'a> {
     pub fn random(&mut self) -> u64 {
         self.draws += 1;
         let numbers = [self.entry.epoch.0, self.entry.index.0, self.draws].map(u64::to_le_bytes);
-        digest_of_record(MODULE, self.key, numbers.as_flattened())
+        digest_of_record(DIGEST_KIND, self.key, numbers.as_flattened())
     }
 
     /// Schedules [`Machine::on_timer`](super::Machine::on_timer), replacing any timer with this id.
@@ -179,6 +179,6 @@ impl<'a> Context<'a> {
     }
 
     pub(super) fn record_output(&mut self, bytes: &[u8]) {
-        *self.outputs = digest_of_record(MODULE, &self.outputs.to_le_bytes(), bytes);
+        *self.outputs = digest_of_record(DIGEST_KIND, &self.outputs.to_le_bytes(), bytes);
     }
 }

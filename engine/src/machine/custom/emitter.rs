@@ -15,7 +15,6 @@
 use core::ops::Bound;
 use std::collections::BTreeMap;
 
-use super::MODULE;
 use super::instances::{Callee, Instances};
 use super::load::LoadError;
 use super::outbox::{Event, Outbox, OutputStream};
@@ -24,7 +23,7 @@ use crate::base::ids::{LogIndex, Slot};
 use crate::base::planted;
 use crate::machine::collections::Foreseen;
 use crate::machine::collections::output::{Adds, added_id, last_added_ids, last_id};
-use crate::machine::command::Command;
+use crate::machine::command::{Command, Module, Opcode};
 use crate::machine::descriptor::{Descriptor, Keys};
 use crate::machine::extension::{open, push_envelope};
 use crate::machine::keys::key::Key;
@@ -56,18 +55,18 @@ pub(super) struct Emit {
 impl Emit {
     #[inline]
     pub(super) fn of(command: &Command<'_>) -> Option<Self> {
-        let (EMIT, arguments) = open(command, MODULE)? else { return None };
+        let (EMIT, arguments) = open(command, Module::Instances)? else { return None };
         numbers(arguments).map(|([end, digest], _)| Self { end, digest })
     }
 }
 
 pub(crate) fn is_emit(command: &Command<'_>) -> bool {
-    matches!(open(command, MODULE), Some((EMIT, _)))
+    matches!(command.opcode(), Opcode::Extension(Module::Instances, EMIT))
 }
 
 /// Whether applying a command may add events to an outbox.
 pub(crate) fn may_add_events(command: &Command<'_>) -> bool {
-    open(&command.executed(), MODULE).is_some_and(|(subcommand, _)| subcommand != EMIT)
+    matches!(command.executed().opcode(), Opcode::Extension(Module::Instances, subcommand) if subcommand != EMIT)
 }
 
 /// The applied state, and what the leader may append.
@@ -248,7 +247,7 @@ impl Emitter {
         let start = self.ends.get(key).map_or(outbox.start(), |(_, end)| *end);
         let (mut emit, mut streams) = (Emit { end: start, digest: 0 }, Vec::<Adds<'_>>::new());
         out.clear();
-        push_envelope(out, [MODULE, EMIT], key, |out| {
+        push_envelope(out, (Module::Instances, EMIT), key, |out| {
             push_item_with(out, |arguments| arguments.extend([0_u8; 16]));
             let adds_at = out.len();
             for (number, event) in outbox.events_from(start) {

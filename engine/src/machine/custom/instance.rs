@@ -28,7 +28,7 @@ use super::outbox::{Declared, Outbox, Output, OutputStream};
 use super::outside::Outside;
 use super::poll::Rule;
 use super::timers::Timers;
-use super::{MODULE, REPLY_BYTES_MAX};
+use super::{DIGEST_KIND, REPLY_BYTES_MAX};
 use crate::base::ids::LogIndex;
 use crate::base::planted;
 use crate::base::time::{LogTime, earlier};
@@ -325,7 +325,7 @@ impl Instance {
         };
         let mut head = head.expect("plain data");
         self.extension.encode_audited(&mut head);
-        Ok(digest_of_record(MODULE, &head, &snapshot))
+        Ok(digest_of_record(DIGEST_KIND, &head, &snapshot))
     }
 
     pub(super) fn phase(&self) -> Phase {
@@ -335,7 +335,7 @@ impl Instance {
     /// Returns its part of the group's digest (I1) in a phase.
     pub(super) fn digest(&self, key: &[u8], Phase { generation, is_frozen }: Phase) -> u64 {
         let name = digest_of_record(is_frozen.into(), self.head.machine.as_bytes(), &generation.0.to_le_bytes());
-        digest_of_record(MODULE, key, &name.to_le_bytes())
+        digest_of_record(DIGEST_KIND, key, &name.to_le_bytes())
     }
 
     pub(super) fn used_bytes(&self) -> usize {

@@ -3,9 +3,9 @@
 //! Every replica restores the items of maps as they arrive, and the rest at the last part. The instance stays frozen either way, so the group's digest does not depend on the
 //! result (I1).
 
+use super::INSTANCE_BYTES_MAX;
 use super::command::LOAD;
-use super::{INSTANCE_BYTES_MAX, MODULE};
-use crate::machine::command::Command;
+use crate::machine::command::{Command, Module};
 use crate::machine::extension::{Encoded, open};
 use crate::machine::keys::precopy::split_item;
 use crate::machine::table::numbers;
@@ -46,13 +46,13 @@ impl<'a> SnapshotPart<'a> {
     #[must_use]
     pub fn encode(&self, key: &[u8]) -> Encoded {
         let range = [self.offset, self.total].map(u64::to_le_bytes);
-        Encoded::of_items([MODULE, LOAD], key, [range.as_flattened(), self.bytes].into_iter())
+        Encoded::of_items((Module::Instances, LOAD), key, [range.as_flattened(), self.bytes].into_iter())
     }
 
     /// Returns the part that a command loads.
     #[must_use]
     pub fn of(command: &Command<'a>) -> Option<Self> {
-        let (LOAD, arguments) = open(command, MODULE)? else { return None };
+        let (LOAD, arguments) = open(command, Module::Instances)? else { return None };
         let (range, rest) = split_item(arguments)?;
         let (([offset, total], []), (bytes, [])) = (numbers::<2>(range)?, split_item(rest)?) else { return None };
         Some(Self { offset, total, bytes })

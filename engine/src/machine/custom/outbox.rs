@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{EVENT_BYTES_MAX, MODULE};
+use super::{DIGEST_KIND, EVENT_BYTES_MAX};
 use crate::base::slots::slot_of;
 use crate::machine::command::{items, push_item};
 use crate::machine::keys::kv::digest_of_record;
@@ -86,7 +86,7 @@ impl<'a> Event<'a> {
 
     /// Extends the digest of the events before it.
     pub(super) fn digest(&self, earlier: u64) -> u64 {
-        digest_of_record(MODULE, self.stream, self.items).wrapping_add(earlier.wrapping_mul(31))
+        digest_of_record(DIGEST_KIND, self.stream, self.items).wrapping_add(earlier.wrapping_mul(31))
     }
 
     /// Returns a record of the journal with only its entry and time. Any other event has to stay whole.

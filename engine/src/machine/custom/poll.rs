@@ -11,10 +11,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::MODULE;
 use super::catalog::printable;
 use super::command::{self, POLL};
 use crate::base::ids::{LogIndex, NodeId};
+use crate::machine::command::Module;
 use crate::machine::extension::Encoded;
 
 /// An instance is frozen when it needs more polls than this, each within [`STREAK_NS`] of the last.
@@ -230,7 +230,8 @@ impl<'a> Dispute<'a> {
     }
 
     fn encode(&self, motion: Motion<'_>) -> Encoded {
-        Encoded::new([MODULE, POLL], self.key, &postcard::to_vec(&(self.since, motion)).expect("plain data"), None)
+        let arguments = postcard::to_vec(&(self.since, motion)).expect("plain data");
+        Encoded::new((Module::Instances, POLL), self.key, &arguments, None)
     }
 }
 

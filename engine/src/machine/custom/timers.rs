@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::MODULE;
+use super::DIGEST_KIND;
 use super::map::section::{self, Changes, Detached, Encode, Freeing, Section};
 use crate::base::planted;
 use crate::machine::keys::kv::digest_of_record;
@@ -137,7 +137,7 @@ impl Section for Timers {
 }
 
 fn digest_of(id: u64, deadline: u64) -> u64 {
-    digest_of_record(MODULE, &id.to_le_bytes(), &deadline.to_le_bytes())
+    digest_of_record(DIGEST_KIND, &id.to_le_bytes(), &deadline.to_le_bytes())
 }
 
 impl Serialize for Timers {

@@ -14,15 +14,13 @@ use super::{
 use crate::base::ids::LogIndex;
 use crate::base::slots::slot_of;
 use crate::base::time::nanos;
-use crate::machine::command::{Command, Flags, Items, count_items, items, push_item};
+use crate::machine::command::{Command, Flags, Items, Module, Opcode, count_items, items, push_item};
 use crate::machine::descriptor::{Descriptor, Fencing, INTERNAL, Keys, RecordChange};
 use crate::machine::extension::transaction::Transaction;
 use crate::machine::extension::{Encoded, open};
 use crate::machine::leases::lease::NAME_BYTES_MAX;
 use crate::machine::legacy::Rules;
 use crate::machine::table::numbers;
-
-pub(in crate::machine) const MODULE: u8 = 4;
 
 // Subcommands. The numbers are part of the log format.
 const CONFIGURE: u8 = 0;
@@ -336,12 +334,12 @@ pub(super) fn retire(stream: &[u8], arguments: &[u8]) -> Result<Encoded, Invalid
 }
 
 pub(super) fn tick(stream: &[u8]) -> Encoded {
-    Encoded::new([MODULE, TICK], stream, &[], None)
+    Encoded::new((Module::Events, TICK), stream, &[], None)
 }
 
 pub(super) fn release(stream: &[u8], created: LogIndex, position: u64, write: &Command<'_>) -> Encoded {
     let arguments = [created.0.to_le_bytes(), position.to_le_bytes()];
-    Encoded::new([MODULE, RELEASE], stream, arguments.as_flattened(), Some(write))
+    Encoded::new((Module::Events, RELEASE), stream, arguments.as_flattened(), Some(write))
 }
 
 fn blocking(read: Encoded, timeout: Duration) -> Encoded {
@@ -359,14 +357,14 @@ fn build(
     write: Option<&Command<'_>>,
 ) -> Result<Encoded, InvalidEvent> {
     require(is_stream_name(stream), InvalidEvent("a stream name must be 1 to 1024 bytes"))?;
-    Ok(Encoded::new([MODULE, subcommand], stream, arguments, write))
+    Ok(Encoded::new((Module::Events, subcommand), stream, arguments, write))
 }
 
 /// Returns the RESP name of a client's command; `None` for commands of other modules.
 #[doc(hidden)]
 #[must_use]
 pub fn name_of(command: &Command<'_>) -> Option<&'static str> {
-    open(command, MODULE)?;
+    open(command, Module::Events)?;
     describe(command).map(|descriptor| descriptor.name).filter(|name| *name != INTERNAL)
 }
 
@@ -400,7 +398,7 @@ impl<'a> Logged<'a> {
     /// Decodes a write of the delay buffer; `None` for any other command.
     #[must_use]
     pub fn of(command: &Command<'a>) -> Option<Self> {
-        let (subcommand, arguments) = open(command, MODULE)?;
+        let (subcommand, arguments) = open(command, Module::Events)?;
         let write = command.nested().next();
         Some(match subcommand {
             CONFIGURE => Self::Configure(StreamOptions::decode(arguments)?),
@@ -440,7 +438,7 @@ pub(super) enum Query<'a> {
 
 impl<'a> Query<'a> {
     pub(super) fn of(command: &Command<'a>) -> Option<Self> {
-        let (subcommand, arguments) = open(command, MODULE)?;
+        let (subcommand, arguments) = open(command, Module::Events)?;
         let count_of = |count| usize::try_from(count).ok().filter(|count| *count <= PAGE_LEN_MAX);
         match subcommand {
             OPTIONS => Some(Self::Options),
@@ -463,7 +461,7 @@ impl<'a> Query<'a> {
 
 /// Whether a command is a client's write, whose rules feature version 7 has [revised again](crate::machine::legacy).
 pub(in crate::machine) fn has_second_revision(command: &Command<'_>) -> bool {
-    command.module() == MODULE && matches!(command.subcommand(), CONFIGURE | RETIRE | ADD | HEARTBEAT | DROP)
+    matches!(command.opcode(), Opcode::Extension(Module::Events, CONFIGURE | RETIRE | ADD | HEARTBEAT | DROP))
 }
 
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {

@@ -3,12 +3,11 @@
 use super::{Encoded, Extension, UNKNOWN, digest_with, only_nested, open};
 use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::{Command, Flags, Op, items, push_item};
+use crate::machine::command::{Command, Flags, Module, Op, items, push_item};
 use crate::machine::descriptor::{Descriptor, Keys, NamedKeys, Right, Run};
 use crate::machine::keys::kv::{Kv, Moment};
 use crate::machine::keys::strings::{self, WRONG_TYPE};
 
-pub(in crate::machine) const MODULE: u8 = 2;
 const IF_EQUAL: u8 = 0;
 const IF_NOT_EQUAL: u8 = 1;
 
@@ -39,15 +38,15 @@ impl<'a> Condition<'a> {
 
     fn around(self, write: &Command<'_>) -> Encoded {
         match self {
-            Self::Equal(value) => Encoded::around([MODULE, IF_EQUAL], value, write),
-            Self::NotEqual(value) => Encoded::around([MODULE, IF_NOT_EQUAL], value, write),
+            Self::Equal(value) => Encoded::around((Module::Conditional, IF_EQUAL), value, write),
+            Self::NotEqual(value) => Encoded::around((Module::Conditional, IF_NOT_EQUAL), value, write),
         }
     }
 
     /// Returns the condition of a conditional write.
     #[must_use]
     pub fn of(extension: &Extension<'a>) -> Option<Self> {
-        match open(&extension.command, MODULE)? {
+        match open(&extension.command, Module::Conditional)? {
             (IF_EQUAL, value) => Some(Self::Equal(value)),
             (IF_NOT_EQUAL, value) => Some(Self::NotEqual(value)),
             _ => None,

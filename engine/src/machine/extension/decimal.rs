@@ -6,19 +6,18 @@
 use super::{Encoded, UNKNOWN, only_nested};
 use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::{Command, Op};
+use crate::machine::command::{Command, Module, Op};
 use crate::machine::descriptor::{Descriptor, Keys, Run};
 use crate::machine::keys::hash;
 use crate::machine::keys::kv::{Kv, Moment};
 use crate::machine::keys::strings::{self, FLOAT_TEXT_BYTES_MAX};
 
-pub(in crate::machine) const MODULE: u8 = 3;
 const INCREMENT: u8 = 0;
 
 /// Makes an [`Op::IncrementFloat`] or [`Op::HashIncrementFloat`] use decimal arithmetic.
 #[must_use]
 pub fn exact(increment: &Command<'_>) -> Encoded {
-    Encoded::around([MODULE, INCREMENT], b"", increment)
+    Encoded::around((Module::Decimal, INCREMENT), b"", increment)
 }
 
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {

@@ -32,7 +32,7 @@ use super::{Encoded, envelope, only_nested, open};
 use crate::base::ids::Slot;
 use crate::base::scheduler::Budget;
 use crate::machine::answer::{Answer, AnswerSink};
-use crate::machine::command::{Command, HEAD_BYTES, Items, Op, count_items, items, push_item};
+use crate::machine::command::{Command, HEAD_BYTES, Items, Module, Op, Opcode, count_items, items, push_item};
 use crate::machine::database;
 use crate::machine::descriptor::{Access, Descriptor, Fencing, INTERNAL, Keys, Layout, Right, Run};
 use crate::machine::keys::kv::{Kv, Moment, digest_of_record};
@@ -46,7 +46,6 @@ pub use sources::Sources;
 /// The reply to a script that calls a command which cannot run within one.
 pub const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 
-pub(in crate::machine) const MODULE: u8 = 22;
 const EFFECTS: u8 = 0;
 const RECEIPT: u8 = 1;
 const SCRIPT: u8 = 2;
@@ -200,7 +199,7 @@ impl Script<'_> {
         let subcommands =
             if client.is_some() { [CLIENT_SCRIPT, READ_ONLY_CLIENT_SCRIPT] } else { [SCRIPT, READ_ONLY_SCRIPT] };
         let head = client.as_deref().into_iter().chain([self.sha, self.source, self.caller]);
-        let id = [MODULE, subcommands[usize::from(self.is_read_only)]];
+        let id = (Module::Evaluation, subcommands[usize::from(self.is_read_only)]);
         Encoded::of_items(id, key, head.chain(args.map(|arg| arg as &[u8])))
     }
 }
@@ -221,7 +220,9 @@ impl<'a> Client<'a> {
     }
 
     fn of(script: &Command<'a>) -> Option<Self> {
-        let (CLIENT_SCRIPT | READ_ONLY_CLIENT_SCRIPT, arguments) = open(script, MODULE)? else { return None };
+        let (CLIENT_SCRIPT | READ_ONLY_CLIENT_SCRIPT, arguments) = open(script, Module::Evaluation)? else {
+            return None;
+        };
         let (flags, subscribers) = items(arguments).next()?.split_first()?;
         Some(Self { wants_report: *flags != 0, subscribers })
     }
@@ -231,8 +232,8 @@ impl<'a> Client<'a> {
 fn digest_without_client(script: &Command<'_>) -> u64 {
     let client_bytes = items(script.arguments()).next().map_or(0, |client| size_of::<u32>() + client.len());
     let subcommand = if script.subcommand() == CLIENT_SCRIPT { SCRIPT } else { READ_ONLY_SCRIPT };
-    let digest = digest_of_record(MODULE, &[subcommand], &script.arguments()[client_bytes..]);
-    digest_of_record(MODULE, script.key, &digest.to_le_bytes())
+    let digest = digest_of_record(Module::Evaluation as u8, &[subcommand], &script.arguments()[client_bytes..]);
+    digest_of_record(Module::Evaluation as u8, script.key, &digest.to_le_bytes())
 }
 
 /// One run of a script.
@@ -258,7 +259,7 @@ impl<'a> Invocation<'a> {
 
 /// Returns the script of a command, its stated number of keys, and its keys and arguments.
 fn split_script<'a>(command: &Command<'a>) -> Option<(Script<'a>, usize, Items<'a>)> {
-    let (subcommand, arguments) = open(command, MODULE).filter(|_| is_script(command))?;
+    let (subcommand, arguments) = open(command, Module::Evaluation).filter(|_| is_script(command))?;
     let mut list = items(arguments);
     if matches!(subcommand, CLIENT_SCRIPT | READ_ONLY_CLIENT_SCRIPT) {
         list.next()?;
@@ -272,7 +273,7 @@ fn split_script<'a>(command: &Command<'a>) -> Option<(Script<'a>, usize, Items<'
 /// Builds a `PUBLISH` for a script or transaction. The message is sent once their entry is applied.
 #[must_use]
 pub fn publish(channel: &[u8], message: &[u8]) -> Encoded {
-    Encoded::of_items([MODULE, PUBLISH], b"", [channel, message].into_iter())
+    Encoded::of_items((Module::Evaluation, PUBLISH), b"", [channel, message].into_iter())
 }
 
 /// Builds a [`publish`] that replies with the number of subscribers at the client's node.
@@ -300,16 +301,16 @@ pub fn declared_reads(command: &Command<'_>) -> Vec<Vec<u8>> {
 /// Returns the channel of a [`publish`].
 #[must_use]
 pub fn channel_of<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
-    items(open(command, MODULE).filter(|(subcommand, _)| *subcommand == PUBLISH)?.1).next()
+    items(open(command, Module::Evaluation).filter(|(subcommand, _)| *subcommand == PUBLISH)?.1).next()
 }
 
 pub(crate) fn claim(command: &Command<'_>) -> Encoded {
-    Encoded::around([MODULE, CLAIM], b"", command)
+    Encoded::around((Module::Evaluation, CLAIM), b"", command)
 }
 
 #[inline]
 fn is(command: &Command<'_>, subcommands: &[u8]) -> bool {
-    command.is_extension() && command.module() == MODULE && subcommands.contains(&command.subcommand())
+    matches!(command.opcode(), Opcode::Extension(Module::Evaluation, subcommand) if subcommands.contains(&subcommand))
 }
 
 pub(crate) fn is_script(command: &Command<'_>) -> bool {
@@ -367,7 +368,7 @@ fn encode_effects(
     overestimate: usize,
     bytes: &mut Vec<u8>,
 ) {
-    let (id, key) = ([MODULE, if is_claim(request) { RECEIPT } else { EFFECTS }], request.routing_key());
+    let (id, key) = ((Module::Evaluation, if is_claim(request) { RECEIPT } else { EFFECTS }), request.routing_key());
     let (start, len) = (HEAD_BYTES + key.len(), arguments.iter().map(|it| size_of::<u32>() + it.len()).sum::<usize>());
     bytes.reserve(start + size_of::<u32>() + len + writes.len());
     bytes.extend_from_slice(&[0; HEAD_BYTES]);

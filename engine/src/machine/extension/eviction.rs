@@ -2,33 +2,32 @@
 //!
 //! They are unconditional: how a key was used, and what the database has, is known only to the leader.
 
-use super::{Encoded, open};
+use super::Encoded;
 use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::Command;
+use crate::machine::command::{Command, Module, Opcode};
 use crate::machine::descriptor::{Access, Descriptor, INTERNAL, Keys, Run};
 use crate::machine::keys::kv::{Kv, Moment};
 
-pub(in crate::machine) const MODULE: u8 = 45;
 const EVICT: u8 = 0;
 const CACHE_EVICT: u8 = 1;
 
 /// Builds the entry with which a leader makes room.
 pub(crate) fn evict(key: &[u8]) -> Encoded {
-    Encoded::new([MODULE, EVICT], key, b"", None)
+    Encoded::new((Module::Eviction, EVICT), key, b"", None)
 }
 
 /// Builds a client's request to drop a key. It answers 1, or 0 if there is no such key.
 #[must_use]
 pub fn cache_evict(key: &[u8]) -> Encoded {
-    Encoded::new([MODULE, CACHE_EVICT], key, b"", None)
+    Encoded::new((Module::Eviction, CACHE_EVICT), key, b"", None)
 }
 
 /// Whether an executed command is one of the two.
 #[inline]
 #[must_use]
 pub fn is_eviction(command: &Command<'_>) -> bool {
-    open(command, MODULE).is_some()
+    matches!(command.opcode(), Opcode::Extension(Module::Eviction, _))
 }
 
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {

@@ -5,13 +5,11 @@ use core::sync::atomic::{AtomicBool, Ordering};
 use super::Encoded;
 use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::{Command, items, push_item};
+use crate::machine::command::{Command, Module, items, push_item};
 use crate::machine::descriptor::{Descriptor, Keys, Right, Run};
 use crate::machine::keys::commands::text_bytes;
 use crate::machine::keys::kv::{Kv, Moment, deadline_after};
 use crate::machine::keys::strings::{WRONG_TYPE, text_of};
-
-pub(in crate::machine) const MODULE: u8 = u8::MAX;
 
 /// By subcommand.
 const COMMANDS: &[Descriptor] = &[
@@ -41,7 +39,7 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
 /// Replaces a string, with a time to live if that is positive, and answers the old one.
 #[must_use]
 pub fn swap(key: &[u8], value: &[u8], ttl_ns: i64) -> Encoded {
-    Encoded::new([MODULE, 0], key, value, None).with_time(ttl_ns)
+    Encoded::new((Module::Example, 0), key, value, None).with_time(ttl_ns)
 }
 
 /// Counts which of some keys of one slot exist.
@@ -49,7 +47,7 @@ pub fn swap(key: &[u8], value: &[u8], ttl_ns: i64) -> Encoded {
 pub fn count<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Encoded {
     let mut list = Vec::new();
     keys.for_each(|key| push_item(&mut list, key));
-    Encoded::new([MODULE, 1], items(&list).next().unwrap_or_default(), &list, None)
+    Encoded::new((Module::Example, 1), items(&list).next().unwrap_or_default(), &list, None)
 }
 
 fn apply_swap(kv: &mut Kv, (_, moment): (Slot, Moment), swap: &Command<'_>, answer: &mut AnswerSink<'_>) {

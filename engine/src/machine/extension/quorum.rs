@@ -6,12 +6,11 @@
 use super::{Encoded, digest_with, only_nested, open};
 use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::{Command, Flags, Op};
+use crate::machine::command::{Command, Flags, Module, Op};
 use crate::machine::descriptor::{Descriptor, Keys, Run};
 use crate::machine::keys::kv::{Kv, Moment};
 use crate::protocol::quorum_config::{QuorumConfig, ReadOptions, ReadQuorum, WriteQuorum};
 
-pub(in crate::machine) const MODULE: u8 = 6;
 const GET: u8 = 0;
 const SET: u8 = 1;
 const STATUS: u8 = 2;
@@ -61,7 +60,11 @@ impl<'a> QuorumCommand<'a> {
                     ReadQuorum::Majority => [2, 0],
                     ReadQuorum::All => [3, 0],
                 };
-                Encoded::around([MODULE, GET], &[kind, count, options.allows_stale.into()], &Command::new(Op::Get, key))
+                Encoded::around(
+                    (Module::Quorum, GET),
+                    &[kind, count, options.allows_stale.into()],
+                    &Command::new(Op::Get, key),
+                )
             }
             Self::Set { key, value, quorum } => {
                 let arguments = match quorum {
@@ -72,11 +75,11 @@ impl<'a> QuorumCommand<'a> {
                     WriteQuorum::Local => [4, 0],
                     WriteQuorum::Each => [5, 0],
                 };
-                Encoded::around([MODULE, SET], &arguments, &Command { value, ..Command::new(Op::Set, key) })
+                Encoded::around((Module::Quorum, SET), &arguments, &Command { value, ..Command::new(Op::Set, key) })
             }
-            Self::Status => Encoded::new([MODULE, STATUS], b"", b"", None),
-            Self::Configure(config) => Encoded::new([MODULE, CONFIGURE], b"", &<[u8; 4]>::from(config), None),
-            Self::Advise => Encoded::new([MODULE, ADVISE], b"", b"", None),
+            Self::Status => Encoded::new((Module::Quorum, STATUS), b"", b"", None),
+            Self::Configure(config) => Encoded::new((Module::Quorum, CONFIGURE), b"", &<[u8; 4]>::from(config), None),
+            Self::Advise => Encoded::new((Module::Quorum, ADVISE), b"", b"", None),
         }
     }
 
@@ -84,7 +87,7 @@ impl<'a> QuorumCommand<'a> {
     #[inline]
     #[must_use]
     pub fn of(command: &Command<'a>) -> Option<Self> {
-        open(command, MODULE).and_then(|_| Self::decode(command))
+        open(command, Module::Quorum).and_then(|_| Self::decode(command))
     }
 
     /// As [`QuorumCommand::of`], for encoded bytes. Costs one comparison for a command that is no extension.

@@ -1,10 +1,8 @@
 //! Commands that the [router](crate::shard::router) answers. They never reach a log or a state machine.
 
 use super::{ENVELOPE, open};
-use crate::machine::command::{Command, Op};
+use crate::machine::command::{Command, Module, Op};
 use crate::machine::descriptor::{Descriptor, INTERNAL, Keys};
-
-pub(in crate::machine) const MODULE: u8 = 7;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -42,13 +40,13 @@ impl Kind {
     /// Returns the kind and the arguments of a routing command.
     #[inline]
     pub(crate) fn of<'a>(command: &Command<'a>) -> Option<(Self, &'a [u8])> {
-        let (subcommand, arguments) = open(command, MODULE)?;
+        let (subcommand, arguments) = open(command, Module::Routing)?;
         Some((*KINDS.get(usize::from(subcommand))?, arguments))
     }
 
     /// Returns the command. `value` is one item, the arguments.
     pub(crate) fn command(self, time: i64, value: &[u8]) -> Command<'_> {
-        let number = i64::from(u16::from_be_bytes([MODULE, self as u8]));
+        let number = Module::Routing.number(self as u8);
         Command { op: Op::MachineInfo, flags: ENVELOPE, number, time, key: b"", value }
     }
 }

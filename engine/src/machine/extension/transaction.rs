@@ -22,14 +22,13 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::machine::answer::AnswerSink;
 use crate::machine::collections::ELEMENTS_MAX;
-use crate::machine::command::{Command, HEAD_BYTES, Op, TIME_AT, count_items, items, push_item};
+use crate::machine::command::{Command, HEAD_BYTES, Module, Op, Opcode, TIME_AT, count_items, items, push_item};
 use crate::machine::database;
 use crate::machine::descriptor::{Descriptor, Keys, Run};
 use crate::machine::keys::kv::{Kv, Moment};
 use crate::machine::keys::strings::STRING_BYTES_MAX;
 use crate::machine::table::numbers;
 
-pub(in crate::machine) const MODULE: u8 = 1;
 const EXECUTE: u8 = 0;
 const READ: u8 = 1;
 const LOGGED_READ: u8 = 2;
@@ -113,12 +112,12 @@ impl Transaction {
     }
 
     #[inline(always)]
-    fn id_and_key(&self) -> ([u8; 2], &[u8]) {
+    fn id_and_key(&self) -> ((Module, u8), &[u8]) {
         let commands = || items(&self.commands).filter_map(|bytes| Command::decode(bytes).ok());
         let logged = first_written(commands()).or_else(|| watches_in(&self.watches).next().map(|(key, _)| key));
         let key = logged.or_else(|| commands().find(|read| !read.is_slotless()).map(|read| read.routing_key()));
         let is_logged = logged.is_some() || commands().any(|command| command.op.is_write());
-        ([MODULE, if is_logged { EXECUTE } else { READ }], key.unwrap_or_default())
+        ((Module::Transaction, if is_logged { EXECUTE } else { READ }), key.unwrap_or_default())
     }
 }
 
@@ -135,17 +134,18 @@ pub(in crate::machine) fn watches_in(list: &[u8]) -> impl Iterator<Item = (&[u8]
     watches.map(|([epoch, index], key)| (key, EntryId { epoch: Epoch(epoch), index: LogIndex(index) }))
 }
 
-impl Extension<'_> {
+impl Command<'_> {
     /// Whether this is a transaction.
+    #[inline]
     #[must_use]
     pub fn is_transaction(&self) -> bool {
-        self.command.module() == MODULE
+        matches!(self.opcode(), Opcode::Extension(Module::Transaction, _))
     }
 
     /// Whether this is a transaction that the leader has aborted: it has no effect.
     #[must_use]
     pub fn is_aborted(&self) -> bool {
-        self.is_transaction() && self.command.time == ABORTED
+        self.is_transaction() && self.time == ABORTED
     }
 }
 
@@ -161,12 +161,12 @@ pub(crate) fn can_log(read: &Command<'_>) -> bool {
 
 /// Wraps a read as a write without effect, which answers it when its entry is applied.
 pub(crate) fn logged_read(read: &Command<'_>) -> Encoded {
-    Encoded::around([MODULE, LOGGED_READ], &[], read)
+    Encoded::around((Module::Transaction, LOGGED_READ), &[], read)
 }
 
 #[inline]
 pub(crate) fn is_logged_read(command: &Command<'_>) -> bool {
-    command.is_extension() && (command.module(), command.subcommand()) == (MODULE, LOGGED_READ)
+    command.opcode() == Opcode::Extension(Module::Transaction, LOGGED_READ)
 }
 
 /// Returns a `WATCH` that is answered with the entry at which it was [registered](crate::machine::watches::registered_at). It never
@@ -175,12 +175,13 @@ pub(crate) fn answering_with(watch: &Command<'_>, seen: EntryId) -> Encoded {
     let mut read = Transaction::default();
     read.watch(watch.key, seen);
     watch.nested().for_each(|command| read.push(&command));
-    Encoded::with_list([MODULE, READ], watch.key, &read.watches, &read.commands)
+    Encoded::with_list((Module::Transaction, READ), watch.key, &read.watches, &read.commands)
 }
 
 /// Returns the keys that a command watches, each with the entry at which it was read.
 pub fn watches<'a>(command: &Command<'a>) -> impl Iterator<Item = (&'a [u8], EntryId)> + use<'a> {
-    watches_in(within(command).map_or(&[], |transaction| transaction.command.arguments()))
+    let executed = command.executed();
+    watches_in(if executed.is_transaction() { executed.arguments() } else { &[] })
 }
 
 /// What the leader has found out about the watched keys.
@@ -269,7 +270,7 @@ fn listed_count(command: &Command<'_>) -> usize {
 /// Returns the longest answer of a logged transaction, unless `command` is none or is aborted.
 #[inline]
 pub(in crate::machine) fn answer_limit(command: &Command<'_>) -> Option<usize> {
-    let is_transaction = command.is_extension() && (command.module(), command.subcommand()) == (MODULE, EXECUTE);
+    let is_transaction = command.opcode() == Opcode::Extension(Module::Transaction, EXECUTE);
     (is_transaction && command.time != ABORTED).then(|| answer_bytes_max(command))
 }
 

@@ -16,7 +16,7 @@ use super::scope::{Name, Scope, overlaps};
 use super::source::{self, Message, SourceProgress, Turn};
 use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::Command;
+use crate::machine::command::{Command, Module, Opcode};
 use crate::machine::descriptor::{Descriptor, Keys};
 use crate::machine::extension::Encoded;
 use crate::machine::growth::record_bytes;
@@ -24,7 +24,6 @@ use crate::machine::keys::kv::Kv;
 use crate::machine::table::{Record, Table};
 use crate::machine::versions::codec::key_in;
 
-pub(in crate::machine) const MODULE: u8 = 52;
 const RAISE: u8 = 0;
 const FORGET: u8 = 1;
 const FORGET_PREFIX: u8 = 2;
@@ -36,32 +35,32 @@ const MARKER: u8 = 0;
 /// It answers the last slot of that group, as the others do.
 #[must_use]
 pub fn raise(slot: Slot, source: &[u8], floor: i64) -> Encoded {
-    Encoded::new([MODULE, RAISE], key_in(slot), source, None).with_time(floor)
+    Encoded::new((Module::Floor, RAISE), key_in(slot), source, None).with_time(floor)
 }
 
 /// Returns the command after which the group of `slot` knows no number of a source.
 #[must_use]
 pub fn forget(slot: Slot, source: &[u8]) -> Encoded {
-    Encoded::new([MODULE, FORGET], key_in(slot), source, None)
+    Encoded::new((Module::Floor, FORGET), key_in(slot), source, None)
 }
 
 /// As [`forget`], for all sources whose names are `prefix` and digits.
 #[must_use]
 pub fn forget_all(slot: Slot, prefix: &[u8]) -> Encoded {
-    Encoded::new([MODULE, FORGET_PREFIX], key_in(slot), prefix, None)
+    Encoded::new((Module::Floor, FORGET_PREFIX), key_in(slot), prefix, None)
 }
 
 /// Whether it is a command of this module.
 #[inline]
 #[must_use]
 pub fn is_command(command: &Command<'_>) -> bool {
-    command.is_extension() && command.module() == MODULE
+    matches!(command.opcode(), Opcode::Extension(Module::Floor, _))
 }
 
 /// Encodes a command of this module in a scope, unless all users share its source.
 pub(in crate::machine) fn in_scope(command: &Command<'_>, scope: Scope) -> Option<Encoded> {
     let source = scope.encode_source(command.arguments())?;
-    Some(Encoded::new([MODULE, command.subcommand()], command.key, &source, None).with_time(command.time))
+    Some(Encoded::new((Module::Floor, command.subcommand()), command.key, &source, None).with_time(command.time))
 }
 
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {

@@ -217,7 +217,7 @@ pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command:
     if !is_receipt && error.is_some_and(|text| text.starts_with(b"OVERLOAD")) {
         return;
     }
-    let transaction = transaction::within(command).filter(|_| Rules::of(&command.executed()).is_revised());
+    let transaction = Some(command.executed()).filter(|it| it.is_transaction() && Rules::of(it).is_revised());
     let kept = match (transaction, error) {
         (Some(transaction), None) if transaction.is_aborted() => Kept::Aborted,
         (Some(_), Some(error)) if error == transaction::REPLY_DROPPED.as_bytes() => Kept::TooLong,

@@ -51,7 +51,7 @@ use super::strings::{STRING_BYTES_MAX, WRONG_TYPE, change_text, text_of};
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::{Command, items};
+use crate::machine::command::{Command, Module, Opcode, items};
 use crate::machine::descriptor::{Access, Descriptor, Keys, UNKNOWN};
 use crate::machine::extension::Encoded;
 use crate::machine::legacy::Rules;
@@ -67,13 +67,20 @@ pub(in crate::machine) use streams::output;
 pub(crate) use streams::output::is_acknowledgement;
 pub use waiting::timeout_of;
 
-/// The module id of the first of [`FAMILIES`].
-pub(in crate::machine) const MODULE: u8 = 14;
-pub(in crate::machine) const MODULE_COUNT: u8 = 8;
-/// The module id of bitmaps. HyperLogLogs have the next, and both are strings.
-pub(in crate::machine) const STRINGS_MODULE: u8 = 23;
-pub(in crate::machine) const STRINGS_MODULE_COUNT: u8 = 2;
-static FAMILIES: [&[Spec]; (STRINGS_MODULE + STRINGS_MODULE_COUNT - MODULE) as usize] = [
+/// The modules of sets, sorted sets, lists and streams. Bitmaps and HyperLogLogs are strings.
+pub(in crate::machine) const MODULES: &[Module] = &[
+    Module::Sets,
+    Module::SortedSets,
+    Module::Lists,
+    Module::Streams,
+    Module::ConsumerGroups,
+    Module::Algebra,
+    Module::Moves,
+    Module::Waiting,
+];
+const FIRST_ID: u8 = Module::Sets as u8;
+/// By module id, from [`FIRST_ID`] on.
+static FAMILIES: [&[Spec]; (Module::HyperLogLogs as u8 - FIRST_ID + 1) as usize] = [
     sets::SPECS,
     sorted_sets::SPECS,
     lists::SPECS,
@@ -98,11 +105,13 @@ const TOO_LARGE: &str = "ERR collection exceeds maximum allowed size (64 MiB)";
 
 /// Names a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Id([u8; 2]);
+pub struct Id((Module, u8));
 
 fn all() -> impl Iterator<Item = (Id, &'static Spec)> {
-    let family = |(module, specs): (u8, &'static [Spec])| (0..).zip(specs).map(move |(at, it)| (Id([module, at]), it));
-    (MODULE..).zip(FAMILIES).flat_map(family)
+    let family = |(module, specs): (u8, &'static [Spec])| {
+        (0..).zip(specs).map(move |(at, it)| (Id((Module::of(module), at)), it))
+    };
+    (FIRST_ID..).zip(FAMILIES).flat_map(family)
 }
 
 static BY_NAME: LazyLock<HashTable<Id>> = LazyLock::new(|| {
@@ -150,7 +159,8 @@ impl Id {
     }
 
     fn spec(self) -> &'static Spec {
-        &FAMILIES[usize::from(self.0[0] - MODULE)][usize::from(self.0[1])]
+        let (module, subcommand) = self.0;
+        &FAMILIES[usize::from(module as u8 - FIRST_ID)][usize::from(subcommand)]
     }
 }
 
@@ -161,12 +171,12 @@ fn build<'a>(name: &str, args: impl IntoIterator<Item = &'a [u8], IntoIter: Clon
 
 #[inline]
 fn spec_of(command: &Command<'_>) -> Option<&'static Spec> {
-    command.is_extension().then(|| spec_at(command.module(), command.subcommand()))?
+    command.is_extension().then(|| spec_at(command.module_id(), command.subcommand()))?
 }
 
 #[inline]
 fn spec_at(module: u8, subcommand: u8) -> Option<&'static Spec> {
-    FAMILIES.get(usize::from(module.wrapping_sub(MODULE)))?.get(usize::from(subcommand))
+    FAMILIES.get(usize::from(module.wrapping_sub(FIRST_ID)))?.get(usize::from(subcommand))
 }
 
 /// Whether an extension is a write that can be long because its collection is.
@@ -195,7 +205,7 @@ pub(in crate::machine) fn has_revision(command: &Command<'_>) -> bool {
 /// Whether it is a logged write that may add to a collection.
 #[inline]
 pub(in crate::machine) fn grows(command: &Command<'_>) -> bool {
-    spec_of(command).is_some_and(|spec| spec.grows) && command.module() < STRINGS_MODULE
+    spec_of(command).is_some_and(|spec| spec.grows) && !is_on_string(command)
 }
 
 /// Whether it is an `XADD` that has yet to get the wall clock.
@@ -236,19 +246,22 @@ pub(crate) fn is_write(command: &Command<'_>) -> bool {
 
 /// Whether it is a logged write to a collection, which a sink cannot store.
 pub(crate) fn writes_collection(command: &Command<'_>) -> bool {
-    is_write(command)
-        && !(STRINGS_MODULE..STRINGS_MODULE + STRINGS_MODULE_COUNT).contains(&command.module())
-        && !sharing::shares_hash(command)
+    is_write(command) && !is_on_string(command) && !sharing::shares_hash(command)
+}
+
+#[inline]
+fn is_on_string(command: &Command<'_>) -> bool {
+    matches!(command.opcode(), Opcode::Extension(Module::Bitmaps | Module::HyperLogLogs, _))
 }
 
 /// Returns the length that `limits.value_max` must allow for a write to a bitmap or HyperLogLog.
 #[inline]
 pub(crate) fn stated_len(command: &Command<'_>) -> Option<usize> {
-    match command.is_extension().then(|| command.module().wrapping_sub(STRINGS_MODULE))? {
-        0 => bitmaps::stated_len(command),
+    match command.opcode() {
+        Opcode::Extension(Module::Bitmaps, _) => bitmaps::stated_len(command),
         // Any write may make it dense.
-        1 => is_write(command).then_some(hyperloglogs::DENSE_BYTES),
-        _ => None,
+        Opcode::Extension(Module::HyperLogLogs, _) => is_write(command).then_some(hyperloglogs::DENSE_BYTES),
+        Opcode::Basic(_) | Opcode::Extension(..) => None,
     }
 }
 

@@ -7,7 +7,6 @@ use super::write_set::{Part, WriteSet};
 use super::{PinTable, changes_only_copy, is_about_expiry};
 use crate::base::ids::{LogIndex, Slot};
 use crate::machine::command::{Change, Command, Flags, Op, items};
-use crate::machine::extension::transaction;
 use crate::machine::keys::kv::{Item, Kv, Value};
 
 /// What a command will write, unless it fails.
@@ -44,9 +43,11 @@ impl<'a> Writes<'a> {
                 });
             });
         };
-        match transaction::within(command) {
-            Some(transaction) => transaction.commands().enumerate().for_each(|(position, it)| add(position, &it)),
-            None => add(0, &command.executed()),
+        let executed = command.executed();
+        if executed.is_transaction() {
+            executed.nested().enumerate().for_each(|(position, it)| add(position, &it));
+        } else {
+            add(0, &executed);
         }
         Self { change_count: kv.change_count(), expected }
     }

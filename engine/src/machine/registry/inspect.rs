@@ -7,11 +7,10 @@ use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
 use crate::machine::caller;
 use crate::machine::collections;
-use crate::machine::command::{Change, Command, CommandError, Flags, Op, count_items, items};
-use crate::machine::confirmed_mark;
+use crate::machine::command::{Change, Command, CommandError, Flags, Module, Op, Opcode, count_items, items};
 use crate::machine::database;
 use crate::machine::descriptor::{Access, Keys, Right};
-use crate::machine::extension::{Extension, evaluation, transaction};
+use crate::machine::extension::{self, evaluation, transaction};
 use crate::machine::keys::kv::digest_of_record;
 use crate::machine::leases::lease::LeaseVerb;
 use crate::machine::legacy::Rules;
@@ -33,7 +32,7 @@ impl<'a> Command<'a> {
         let is_list = |count: usize| count > 0 && count.is_multiple_of(descriptor.group_len);
         let is_valid = (descriptor.group_len == 0 || count_items(self.arguments()).is_some_and(is_list))
             && descriptor.is_valid.is_none_or(|is_valid| is_valid(self))
-            && Extension::of(self).is_none_or(|extension| extension.is_valid(descriptor));
+            && (!self.is_extension() || extension::is_valid(self, descriptor));
         if is_valid { Ok(()) } else { Err(CommandError::Items { op: self.op }) }
     }
 
@@ -83,9 +82,9 @@ impl<'a> Command<'a> {
     }
 
     fn wraps_absolute(&self) -> bool {
-        let has_it = |command: &Self| match Extension::of(command) {
-            Some(extension) => command.lacks_wall_clock() || extension.commands().any(|nested| nested.is_absolute()),
-            None => command.op != Op::Carry && command.flags.has(Flags::ABSOLUTE),
+        let has_it = |command: &Self| match command.opcode() {
+            Opcode::Extension(..) => command.lacks_wall_clock() || command.nested().any(|nested| nested.is_absolute()),
+            Opcode::Basic(op) => op != Op::Carry && command.flags.has(Flags::ABSOLUTE),
         };
         has_it(self) || self.inner().is_some_and(|inner| has_it(&inner))
     }
@@ -101,8 +100,7 @@ impl<'a> Command<'a> {
     fn wraps_evaluated(&self) -> bool {
         let command = self.executed();
         let needs_leader = |it: Self| it.descriptor().is_evaluated || database::is_whole(&it);
-        command.descriptor().is_evaluated
-            || (transaction::within(&command).is_some() && command.nested().any(needs_leader))
+        command.descriptor().is_evaluated || (command.is_transaction() && command.nested().any(needs_leader))
     }
 
     /// Whether it, or what it holds, may give a key a deadline. It may say so of one that does not.
@@ -217,7 +215,7 @@ impl<'a> Command<'a> {
         let command = self.executed();
         if command.is_leaf() {
             command.own_changes(&mut visit);
-        } else if Extension::of(&command).is_some_and(|extension| !extension.is_aborted() && !extension.defers()) {
+        } else if !command.is_aborted() && !command.defers() {
             command.for_each_leaf(&mut |leaf| leaf.own_changes(&mut visit));
         }
     }
@@ -261,7 +259,7 @@ impl<'a> Command<'a> {
         command.op.is_keyless()
             || (slot_of(command.routing_key()) == slot
                 && (!command.may_name_several() || command.others_lie_in(Some(slot))))
-            || (self.is_extension() && self.module() == confirmed_mark::MODULE)
+            || matches!(self.opcode(), Opcode::Extension(Module::ConfirmedMark, _))
     }
 
     /// Whether all keys of the command lie in one slot.
@@ -352,8 +350,8 @@ impl<'a> Command<'a> {
             return digest(self);
         }
         if self.is_extension() {
-            let digest = crate::machine::extension::digest_with(self, self.arguments());
-            return digest_of_record(self.module(), self.key, &digest.to_le_bytes());
+            let digest = extension::digest_with(self, self.arguments());
+            return digest_of_record(self.module_id(), self.key, &digest.to_le_bytes());
         }
         // Nodes fill in the deadline, the value size limit and the random number on each attempt.
         let ends = matches!(self.op, Op::Set | Op::GetExpire | Op::Expire) && self.flags.has(Flags::TTL);

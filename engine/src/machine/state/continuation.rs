@@ -8,7 +8,7 @@ use crate::base::ids::Slot;
 use crate::base::scheduler::{Budget, STEP_BYTES};
 use crate::machine::answer::AnswerSink;
 use crate::machine::collections::{self, LongWrite};
-use crate::machine::command::{Command, HEAD_BYTES, NUMBER_AT, Op, items};
+use crate::machine::command::{Command, HEAD_BYTES, Module, NUMBER_AT, Op, items};
 use crate::machine::extension::{evaluation, transaction};
 use crate::machine::keys::kv::{Kv, Moment};
 
@@ -64,7 +64,7 @@ impl Form {
 pub(crate) fn may_hide_work<'a>(padded: &[u8], encoded: impl FnOnce() -> &'a [u8]) -> bool {
     let Some(head) = padded.first_chunk::<HEAD_BYTES>() else { return false };
     let (subcommand, module) = (head[NUMBER_AT], head[NUMBER_AT + 1]);
-    if head[0] == Op::Machine as u8 && module != transaction::MODULE && module != evaluation::MODULE {
+    if head[0] == Op::Machine as u8 && module != Module::Transaction as u8 && module != Module::Evaluation as u8 {
         return collections::may_be_long(module, subcommand);
     }
     (head[0] == Op::Machine as u8 || head[0] == Op::Carry as u8) && may_wrap_work(encoded())

@@ -10,7 +10,7 @@ use crate::machine::custom::journal::record::{Position, Record};
 use crate::machine::custom::journal::{Journal, Switch, dump_file_of};
 use crate::machine::custom::outbox::{Outbox, OutputStream};
 use crate::machine::custom::outside::{HeldLeases, Outside};
-use crate::machine::custom::{MODULE, Machine};
+use crate::machine::custom::{DIGEST_KIND, Machine};
 use crate::machine::keys::kv::digest_of_record;
 use crate::machine::leases::lease::At;
 use crate::machine::module::Notice;
@@ -53,7 +53,7 @@ impl Instance {
     /// Returns a digest of the machine's state and the timers.
     pub(in crate::machine::custom) fn state_digest(&self) -> Result<u64, String> {
         let digests = [self.body.maps_digest()?, self.head.timers.digest(), self.extension.wall.timers.digest()];
-        Ok(digest_of_record(MODULE, digests.map(u64::to_le_bytes).as_flattened(), &self.body.rest()?))
+        Ok(digest_of_record(DIGEST_KIND, digests.map(u64::to_le_bytes).as_flattened(), &self.body.rest()?))
     }
 
     /// Returns the name and version of its machine.

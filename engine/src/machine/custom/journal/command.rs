@@ -1,8 +1,8 @@
 //! The commands that start and stop a journal, and that take a dump for a replay.
 
 use crate::base::slots::slot_of;
-use crate::machine::command::Command;
-use crate::machine::custom::{MODULE, OutputStream};
+use crate::machine::command::{Command, Module};
+use crate::machine::custom::OutputStream;
 use crate::machine::extension::{Encoded, open};
 use crate::machine::table::numbers;
 
@@ -26,14 +26,15 @@ impl<'a> Switch<'a> {
     /// Builds the command for the instance under `key`.
     #[must_use]
     pub fn encode(self, key: &[u8]) -> Encoded {
-        Encoded::new([MODULE, SWITCH], key, &[&self.length_max.to_le_bytes()[..], self.stream].concat(), None)
+        let arguments = [&self.length_max.to_le_bytes()[..], self.stream].concat();
+        Encoded::new((Module::Instances, SWITCH), key, &arguments, None)
     }
 
     /// Returns the arguments, if the command is this one and valid.
     #[inline]
     #[must_use]
     pub fn of(command: &Command<'a>) -> Option<Self> {
-        let (SWITCH, arguments) = open(command, MODULE)? else { return None };
+        let (SWITCH, arguments) = open(command, Module::Instances)? else { return None };
         let ([length_max], stream) = numbers(arguments)?;
         let is_valid = stream.len() <= STREAM_BYTES_MAX && slot_of(stream) == slot_of(command.key);
         is_valid.then_some(Self { stream, length_max })
@@ -48,11 +49,11 @@ impl<'a> Switch<'a> {
 /// Builds `MACHINE.DUMP key REPLAY`.
 #[must_use]
 pub fn dump(key: &[u8]) -> Encoded {
-    Encoded::new([MODULE, DUMP], key, b"", None)
+    Encoded::new((Module::Instances, DUMP), key, b"", None)
 }
 
 /// Builds `MACHINE.DUMP key PART cursor`.
 #[must_use]
 pub fn dump_part(key: &[u8], cursor: u64) -> Encoded {
-    Encoded::new([MODULE, DUMP_PART], key, &cursor.to_le_bytes(), None)
+    Encoded::new((Module::Instances, DUMP_PART), key, &cursor.to_le_bytes(), None)
 }

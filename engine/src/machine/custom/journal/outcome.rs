@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
-use crate::machine::custom::MODULE;
+use crate::machine::custom::DIGEST_KIND;
 use crate::machine::custom::outbox::Event;
 use crate::machine::keys::kv::digest_of_record;
 
@@ -99,11 +99,11 @@ impl Output<'_> {
     /// Returns its kind and its digest.
     fn identity(self) -> (Kind, u64) {
         match self {
-            Self::Reply(reply) => (Kind::Reply, digest_of_record(MODULE, b"", reply)),
+            Self::Reply(reply) => (Kind::Reply, digest_of_record(DIGEST_KIND, b"", reply)),
             Self::Full => (Kind::Full, 0),
             Self::Fault => (Kind::Fault, 0),
             Self::Event(event) => (Kind::Event, event.digest(0)),
-            Self::Message { channel, payload } => (Kind::Message, digest_of_record(MODULE, channel, payload)),
+            Self::Message { channel, payload } => (Kind::Message, digest_of_record(DIGEST_KIND, channel, payload)),
         }
     }
 
@@ -133,8 +133,9 @@ fn join<'a>(parts: impl Iterator<Item = &'a [u8]>) -> (usize, Cow<'static, [u8]>
 }
 
 fn digest_of_later<'a>(outputs: impl Iterator<Item = Output<'a>>) -> u64 {
-    outputs
-        .fold(0, |earlier, output| digest_of_record(MODULE, &earlier.to_le_bytes(), &output.identity().1.to_le_bytes()))
+    outputs.fold(0, |earlier, output| {
+        digest_of_record(DIGEST_KIND, &earlier.to_le_bytes(), &output.identity().1.to_le_bytes())
+    })
 }
 
 /// Makes any bytes short, and safe for a terminal.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::outcome::Outcome;
 use crate::base::ids::{EntryId, Epoch, LogIndex};
-use crate::machine::custom::MODULE;
+use crate::machine::custom::DIGEST_KIND;
 use crate::machine::keys::kv::digest_of_record;
 use crate::machine::table::numbers;
 
@@ -58,7 +58,7 @@ impl<'a> Record<'a> {
         bytes.resize(size_of::<u64>(), 0);
         postcard::to_extend(self, &mut bytes).expect("plain data");
         let (head, fields) = bytes.split_at_mut(size_of::<u64>());
-        let digest = digest_of_record(MODULE, fields, self.input);
+        let digest = digest_of_record(DIGEST_KIND, fields, self.input);
         head.copy_from_slice(&digest.to_le_bytes());
         (bytes, Position { entry: self.entry, digest })
     }
@@ -68,7 +68,7 @@ impl<'a> Record<'a> {
         let ([digest], rest) = numbers(bytes)?;
         let (record, joined) = postcard::take_from_bytes::<Self>(rest).ok()?;
         let (position, input) = (Position { entry: record.entry, digest }, separate.unwrap_or(joined));
-        let is_intact = digest == digest_of_record(MODULE, &rest[..rest.len() - joined.len()], input);
+        let is_intact = digest == digest_of_record(DIGEST_KIND, &rest[..rest.len() - joined.len()], input);
         is_intact.then_some((Self { input, ..record }, position))
     }
 }

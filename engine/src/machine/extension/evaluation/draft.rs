@@ -196,7 +196,7 @@ fn unwrapped<'a>(request: &Command<'a>) -> (Carried<'a>, Command<'a>) {
 
 /// Whether an entry is a transaction that changes nothing but the keys that it names. It has the verdict on its watches.
 fn is_plain_transaction(write: &Command<'_>) -> bool {
-    let mut is_plain = write.op == Op::Machine && transaction::within(write).is_some() && !write.is_evaluated();
+    let mut is_plain = write.is_transaction() && write.op.is_write() && !write.is_evaluated();
     if is_plain {
         write.changes(|change| is_plain &= matches!(change, Change::Key(_)));
     }
@@ -396,7 +396,7 @@ impl Evaluation<'_> {
 
     /// Runs one slice. Returns whether the request has ended.
     fn run(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>, budget: &mut Budget) -> bool {
-        let is_transaction = transaction::within(command).is_some();
+        let is_transaction = command.executed().is_transaction();
         if !is_transaction && !is(command, &[CLAIM]) {
             return self.run_step(command, answer, budget);
         } else if self.progress.next_at == 0 {

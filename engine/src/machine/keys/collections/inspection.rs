@@ -8,14 +8,12 @@ use super::spec::SCAN_NS;
 use super::{Outcome, Source, sets};
 use crate::machine::answer::AnswerSink;
 use crate::machine::answer::typed::Token;
-use crate::machine::command::{Command, count_items};
+use crate::machine::command::{Command, Module, Opcode, count_items};
 use crate::machine::descriptor::{Descriptor, Keys, Run, UNKNOWN};
 use crate::machine::extension::Encoded;
 use crate::machine::keys::hash;
 use crate::machine::keys::kv::{Collection, Fields, Item, KEY_OVERHEAD_BYTES, Kind, Kv, Moment, Value};
 use crate::machine::keys::strings::parse_integer;
-
-pub(in crate::machine) const MODULE: u8 = 40;
 
 /// A command. The numbers are part of the log format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +35,7 @@ impl Inspection {
     /// Builds the command from the client's arguments after the key. `random` seeds a sample.
     #[must_use]
     pub fn encode<'a>(self, key: &[u8], args: impl Iterator<Item = &'a [u8]> + Clone, random: u64) -> Encoded {
-        let encoded = Encoded::of_items([MODULE, self as u8], key, args);
+        let encoded = Encoded::of_items((Module::Inspection, self as u8), key, args);
         if self == Self::RandomFields { encoded.with_time(random.cast_signed()) } else { encoded }
     }
 }
@@ -72,8 +70,11 @@ pub(super) fn cost_of(command: &Command<'_>) -> Option<fn(Source<'_>) -> usize> 
     fn cost(source: Source<'_>) -> usize {
         fields_of(source).map_or(0, Fields::len) * SCAN_NS + sets::picks_cost(source)
     }
-    let id = (MODULE, Inspection::RandomFields as u8);
-    if command.is_extension() && (command.module(), command.subcommand()) == id { Some(cost) } else { None }
+    if command.opcode() == Opcode::Extension(Module::Inspection, Inspection::RandomFields as u8) {
+        Some(cost)
+    } else {
+        None
+    }
 }
 
 fn read(keys: &Kv, _: Moment, command: &Command<'_>, answer: &mut AnswerSink<'_>) {

@@ -9,7 +9,7 @@ use itertools::Itertools;
 use super::records::{self, Appender, Stream};
 use super::{Additions, KIND, StreamId, Threshold, check_room};
 use crate::base::ids::Slot;
-use crate::machine::command::{Command, HEAD_BYTES, items, push_item};
+use crate::machine::command::{Command, HEAD_BYTES, Module, items, push_item};
 use crate::machine::extension::{collection_marks, envelope};
 use crate::machine::keys::collections::args::Args;
 use crate::machine::keys::collections::text::Text;
@@ -22,7 +22,7 @@ use crate::machine::leases::lease::At;
 use crate::machine::legacy::Rules;
 
 const NAME: &str = "xadd";
-static XADD: LazyLock<[u8; 2]> = LazyLock::new(|| id_of(NAME).expect("a stream command").0);
+static XADD: LazyLock<(Module, u8)> = LazyLock::new(|| id_of(NAME).expect("a stream command").0);
 /// Leaves more ids than a machine can use.
 const ID_MAX: u64 = u64::MAX / 2;
 
