@@ -1,28 +1,22 @@
-//! The extension envelope: the encoding of every command that needs feature version 2 or later.
+//! The extension envelope: the encoding of every command that has no [`Op`] of its own.
 //!
 //! [`Op`] is closed, so a new command is an [`Op::Machine`] (a write) or an [`Op::MachineInfo`] (a read) with a
 //! reserved flags value. [`Op::is_write`] therefore classifies it correctly.
 //!
 //! ```text
 //!  flags   0x80
-//!  number  reply limit << 32 | optional token << 20 | unwatched << 19 | identifying << 18 | unlimited << 17 | revised << 16
-//!          | module id << 8 | subcommand id
+//!  number  marks | module id << 8 | subcommand id
 //!  time    free for the module; not compared when a request is retried
 //!  key     decides the slot
 //!  value   items: the module's arguments, then any number of nested commands
 //! ```
 //!
-//! The module id names a family in `machine::registry`, which describes each subcommand. An envelope is a *leaf* that
-//! accesses values itself, a *wrapper* that adds a rule to nested commands, or a command on its family's own records.
+//! [`Command::opcode`] decodes the two ids. The [`Module`] belongs to a family in `machine::registry`, which describes each
+//! subcommand. An envelope is a *leaf* that accesses values itself, a *wrapper* that adds a rule to nested commands, or a
+//! command on its family's own records.
 //!
-//! Replicas always decode and apply an envelope. A host must not submit one below its [`Command::min_version`].
-//!
-//! Applying an existing entry never changes. Where the next feature version corrects the rules of a command, the leader marks its
-//! entry as *revised*. Clients need not know, and a retry that spans the upgrade is still the same request. Likewise, from
-//! version 5 it marks a write that adds to a collection as *unlimited*. From version 6 it marks an `XADD` as *identifying* and
-//! the writes of consumer groups as *unwatched*, and gives a *reply limit* in bytes to the commands whose outcome depends on one.
-//! From version 7 it marks the writes of the delay buffer as *revised again*, in bit 21.
-//! It also marks the writes around a state machine that need no fencing token with *optional token*.
+//! Replicas always decode and apply an envelope. A host must not submit one that [needs an upgrade](Command::needs_upgrade).
+//! The leader adds the *marks*, which choose among the rules of different releases: see `machine::legacy`.
 
 pub mod conditional;
 pub mod decimal;
@@ -42,28 +36,16 @@ use core::ops::Range;
 use super::collections;
 use super::collections::output::is_consumption;
 use super::command::{
-    Command, ENVELOPE, Flags, HEAD_BYTES, NUMBER_AT, Op, TIME_AT, count_items, edit_each, items, limit_at, push_item,
+    Command, ENVELOPE, Flags, HEAD_BYTES, Module, NUMBER_AT, Op, Opcode, TIME_AT, count_items, edit_each, items,
+    limit_at, push_item,
 };
 use super::descriptor::{Access, Descriptor, Keys, UNKNOWN};
 use super::keys::kv::digest_of_record;
+use super::legacy::{
+    IDENTIFYING, MARKS, OPTIONAL_TOKEN, REPLY_LIMIT, REPLY_LIMIT_SHIFT, REVISED, REVISED_AGAIN, Rules, UNLIMITED,
+    UNWATCHED,
+};
 use crate::base::feature::FeatureVersion;
-
-/// The bit of `number` that selects the corrected rules: those of feature version 4 for collections, of 5 for instances,
-/// and otherwise of 3.
-const REVISED: i64 = 1 << 16;
-/// The bit of `number` that lifts the size limit of a collection.
-const UNLIMITED: i64 = 1 << 17;
-/// The bit of `number` with which the first entry of a stream gives it an identity.
-const IDENTIFYING: i64 = 1 << 18;
-/// The bit of `number` with which a write to an existing stream ends no watch of it.
-const UNWATCHED: i64 = 1 << 19;
-/// The bit of `number` with which a write needs no fencing token, although one that it presents must be current.
-const OPTIONAL_TOKEN: i64 = 1 << 20;
-/// The bit of `number` that selects the delay buffer's rules of feature version 7.
-const REVISED_AGAIN: i64 = 1 << 21;
-const REPLY_LIMIT_SHIFT: u32 = 32;
-/// The bits of `number` that hold the reply limit, or 0.
-const REPLY_LIMIT: i64 = (i32::MAX as i64) << REPLY_LIMIT_SHIFT;
 
 /// An encoded extension command, as the builders of the modules return it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,14 +53,14 @@ pub struct Encoded(Vec<u8>);
 
 impl Encoded {
     /// Builds an envelope from its module and subcommand ids, with at most one nested command.
-    pub(super) fn new(id: [u8; 2], key: &[u8], arguments: &[u8], nested: Option<&Command<'_>>) -> Self {
+    pub(super) fn new(id: (Module, u8), key: &[u8], arguments: &[u8], nested: Option<&Command<'_>>) -> Self {
         let mut list = Vec::new();
         nested.inspect(|nested| push_command(&mut list, nested));
         Self::with_list(id, key, arguments, &list)
     }
 
     /// `nested` is a list of items, each an encoded command.
-    fn with_list(id: [u8; 2], key: &[u8], arguments: &[u8], nested: &[u8]) -> Self {
+    fn with_list(id: (Module, u8), key: &[u8], arguments: &[u8], nested: &[u8]) -> Self {
         let start = HEAD_BYTES + key.len();
         let mut bytes = Vec::with_capacity(start + size_of::<u32>() + arguments.len() + nested.len());
         bytes.resize(HEAD_BYTES, 0);
@@ -91,7 +73,7 @@ impl Encoded {
     }
 
     /// As [`Encoded::with_list`], in the buffer of the list.
-    fn in_list(id: [u8; 2], key: &[u8], arguments: &[u8], mut bytes: Vec<u8>) -> Self {
+    fn in_list(id: (Module, u8), key: &[u8], arguments: &[u8], mut bytes: Vec<u8>) -> Self {
         let mut front = [&[0; HEAD_BYTES], key].concat();
         push_item(&mut front, arguments);
         bytes.splice(..0, front);
@@ -101,7 +83,7 @@ impl Encoded {
     }
 
     /// Builds an envelope whose arguments are items.
-    pub(super) fn of_items<'a>(id: [u8; 2], key: &[u8], list: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
+    pub(super) fn of_items<'a>(id: (Module, u8), key: &[u8], list: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
         let (start, len) =
             (HEAD_BYTES + key.len(), list.clone().map(|item| size_of::<u32>() + item.len()).sum::<usize>());
         let mut bytes = Vec::with_capacity(start + size_of::<u32>() + len);
@@ -147,7 +129,7 @@ impl Encoded {
     }
 
     /// Builds an envelope around one command.
-    fn around(id: [u8; 2], arguments: &[u8], command: &Command<'_>) -> Self {
+    fn around(id: (Module, u8), arguments: &[u8], command: &Command<'_>) -> Self {
         Self::new(id, command.routing_key(), arguments, Some(command))
     }
 
@@ -158,14 +140,14 @@ impl Encoded {
     }
 }
 
-pub(super) fn envelope<'a>(id: [u8; 2], key: &'a [u8], value: &'a [u8]) -> Command<'a> {
-    let number = i64::from(u16::from_be_bytes(id));
+pub(super) fn envelope<'a>((module, subcommand): (Module, u8), key: &'a [u8], value: &'a [u8]) -> Command<'a> {
+    let number = module.number(subcommand);
     let write = Command { op: Op::Machine, flags: ENVELOPE, number, time: 0, key, value };
     Command { op: if write.descriptor().access == Access::Read { Op::MachineInfo } else { Op::Machine }, ..write }
 }
 
 /// Appends an envelope whose value, the arguments and nested commands as items, `push_value` appends.
-pub(super) fn push_envelope(out: &mut Vec<u8>, id: [u8; 2], key: &[u8], push_value: impl FnOnce(&mut Vec<u8>)) {
+pub(super) fn push_envelope(out: &mut Vec<u8>, id: (Module, u8), key: &[u8], push_value: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.resize(start + HEAD_BYTES, 0);
     out.extend_from_slice(key);
@@ -181,7 +163,7 @@ fn push_command(list: &mut Vec<u8>, command: &Command<'_>) {
     command.encode_into(list);
 }
 
-/// A decoded envelope.
+/// A command that is an envelope.
 #[derive(Clone, Copy, Debug)]
 pub struct Extension<'a> {
     command: Command<'a>,
@@ -195,78 +177,63 @@ impl<'a> Extension<'a> {
         command.is_extension().then_some(Self { command: *command })
     }
 
-    /// Returns the nested commands in execution order.
+    /// See [`Command::nested`].
     pub fn commands(&self) -> impl Iterator<Item = Command<'a>> + use<'a> {
         self.command.nested()
     }
 
-    /// Whether the nested commands are stored for a later entry instead of being executed by this one.
+    /// See [`Command::defers`].
     #[must_use]
     pub fn defers(&self) -> bool {
-        self.command.descriptor().access == Access::Write && self.command.descriptor().run.is_none()
+        self.command.defers()
     }
 
-    /// Whether the entry is applied by the corrected rules.
-    pub(super) fn is_revised(&self) -> bool {
-        self.command.number & REVISED != 0
+    /// See [`Command::is_transaction`].
+    #[must_use]
+    pub fn is_transaction(&self) -> bool {
+        self.command.is_transaction()
     }
 
-    /// Whether the entry is applied by the delay buffer's rules of feature version 7.
-    pub(super) fn is_revised_again(&self) -> bool {
-        self.command.number & REVISED_AGAIN != 0
-    }
-
-    /// Whether only memory limits the collection that it adds to.
-    pub(super) fn is_unlimited(&self) -> bool {
-        self.command.number & UNLIMITED != 0
-    }
-
-    /// Whether it gives an identity to a stream that has had no entry.
-    pub(super) fn is_identifying(&self) -> bool {
-        self.command.number & IDENTIFYING != 0
-    }
-
-    /// Whether it keeps the watches of a key that exists.
-    pub(super) fn is_unwatched(&self) -> bool {
-        self.command.number & UNWATCHED != 0
-    }
-
-    /// Whether it needs no fencing token, although one that it presents must be current.
-    pub(super) fn has_optional_token(&self) -> bool {
-        self.command.number & OPTIONAL_TOKEN != 0
-    }
-
-    /// Returns the most bytes that the leader allows for the reply, if it has stated that.
-    pub(super) fn reply_limit(&self) -> Option<usize> {
-        usize::try_from(self.command.number >> REPLY_LIMIT_SHIFT).ok().filter(|bytes| *bytes > 0)
-    }
-
-    /// Checks the envelope and the nested commands, after the descriptor's own check has bounded their depth.
-    pub(super) fn is_valid(&self, descriptor: &Descriptor) -> bool {
-        let command = &self.command;
-        let Some(nested) = count_items(command.value).and_then(|count| count.checked_sub(1)) else { return false };
-        let may_lack_keys = matches!(descriptor.keys, Keys::Listed(_));
-        let marks = REVISED | UNLIMITED | IDENTIFYING | UNWATCHED | OPTIONAL_TOKEN | REVISED_AGAIN | REPLY_LIMIT;
-        u16::try_from(command.number & !marks).is_ok()
-            && (!self.has_optional_token() || is_consumption(command) || super::custom::is_supervision(command))
-            && (!self.is_unwatched() || collections::keeps_watches(command))
-            && (!self.is_identifying() || collections::identifies(command))
-            && (self.reply_limit().is_none() || collections::takes_reply_limit(command))
-            && (!self.is_unlimited() || collections::grows(command))
-            && (!self.is_revised() || descriptor.has_revision)
-            && (!self.is_revised_again() || super::events::has_second_revision(command))
-            && (descriptor.access != Access::Read) == command.op.is_write()
-            && (nested == 0 || !descriptor.keys.are_values())
-            && (!descriptor.keys.are_in_arguments()
-                || descriptor.keys.of(command).next().map_or(may_lack_keys, |key| key == command.key))
-            && (nested == 0 || items(command.value).skip(1).all(|bytes| Command::check(bytes).is_ok()))
+    /// See [`Command::is_aborted`].
+    #[must_use]
+    pub fn is_aborted(&self) -> bool {
+        self.command.is_aborted()
     }
 }
 
-/// Returns the subcommand id and the arguments of an envelope with this module id.
+impl Command<'_> {
+    /// Whether it is an envelope whose nested commands are stored for a later entry instead of being executed by this one.
+    #[must_use]
+    pub fn defers(&self) -> bool {
+        self.is_extension() && matches!(self.descriptor(), Descriptor { access: Access::Write, run: None, .. })
+    }
+}
+
+/// Checks an envelope and the nested commands, after the descriptor's own check has bounded their depth.
+pub(super) fn is_valid(command: &Command<'_>, descriptor: &Descriptor) -> bool {
+    let Some(nested) = count_items(command.value).and_then(|count| count.checked_sub(1)) else { return false };
+    let may_lack_keys = matches!(descriptor.keys, Keys::Listed(_));
+    let rules = Rules::of(command);
+    u16::try_from(command.number & !MARKS).is_ok()
+        && (!rules.has_optional_token() || is_consumption(command) || super::custom::is_supervision(command))
+        && (!rules.is_unwatched() || collections::keeps_watches(command))
+        && (!rules.is_identifying() || collections::identifies(command))
+        && (rules.reply_limit().is_none() || collections::takes_reply_limit(command))
+        && (!rules.is_unlimited() || collections::grows(command))
+        && (!rules.is_revised() || descriptor.has_revision)
+        && (!rules.is_revised_again() || super::events::has_second_revision(command))
+        && (descriptor.access != Access::Read) == command.op.is_write()
+        && (nested == 0 || !descriptor.keys.are_values())
+        && (!descriptor.keys.are_in_arguments()
+            || descriptor.keys.of(command).next().map_or(may_lack_keys, |key| key == command.key))
+        && (nested == 0 || items(command.value).skip(1).all(|bytes| Command::check(bytes).is_ok()))
+}
+
+/// Returns the subcommand id and the arguments of an envelope of this module.
 #[inline]
-pub(super) fn open<'a>(command: &Command<'a>, module: u8) -> Option<(u8, &'a [u8])> {
-    (command.is_extension() && command.module() == module).then(|| (command.subcommand(), command.arguments()))
+pub(super) fn open<'a>(command: &Command<'a>, module: Module) -> Option<(u8, &'a [u8])> {
+    let Opcode::Extension(own, subcommand) = command.opcode() else { return None };
+    (own == module).then(|| (subcommand, command.arguments()))
 }
 
 /// Returns the nested command if there is exactly one, and it is on the envelope's key.
@@ -277,48 +244,41 @@ fn only_nested<'a>(envelope: &Command<'a>) -> Option<Command<'a>> {
 
 /// Digests the ids and the nested commands of an envelope, with `arguments` in place of its own.
 pub(super) fn digest_with(envelope: &Command<'_>, arguments: &[u8]) -> u64 {
-    let own = digest_of_record(envelope.module(), &[envelope.subcommand()], arguments);
+    let own = digest_of_record(envelope.module_id(), &[envelope.subcommand()], arguments);
     envelope.nested().fold(own, |digest, command| {
-        digest_of_record(envelope.module(), &digest.to_le_bytes(), &command.request_digest().to_le_bytes())
+        digest_of_record(envelope.module_id(), &digest.to_le_bytes(), &command.request_digest().to_le_bytes())
     })
 }
 
-/// Returns the offset and the new bytes of the field that marks a write, carried or not, as revised; `None` if it has no
-/// revision at `version`.
+/// Returns the offset and the new bytes of the field that holds the marks of a write, carried or not; `None` if it gets none.
 pub(crate) fn revision(command: &Command<'_>, version: FeatureVersion) -> Option<(Range<usize>, [u8; 8])> {
     let executed = command.executed();
-    Extension::of(&executed)?;
-    let marks = collection_marks(&executed, version).or_else(|| {
-        let is_revised = (version >= FeatureVersion::V3 && executed.descriptor().has_revision)
-            || (version >= FeatureVersion::V5 && super::custom::has_revision(&executed));
+    let Opcode::Extension(..) = executed.opcode() else { return None };
+    let marks = collection_marks(&executed).or_else(|| {
+        let revised = if executed.descriptor().has_revision { REVISED } else { 0 };
         let is_revised_again = version >= FeatureVersion::V7 && super::events::has_second_revision(&executed);
-        [(is_revised, REVISED), (is_revised_again, REVISED_AGAIN)]
-            .into_iter()
-            .filter_map(|(is_marked, mark)| is_marked.then_some(mark))
-            .reduce(|marks, mark| marks | mark)
+        Some(revised | if is_revised_again { REVISED_AGAIN } else { 0 }).filter(|marks| *marks != 0)
     })?;
     let start = command.encoded_len() - executed.encoded_len();
     Some((start + NUMBER_AT..start + TIME_AT, (executed.number | marks).to_le_bytes()))
 }
 
-/// Returns the bits of `number` that a collection command gets at `version`, if any.
+/// Returns the bits of `number` that a collection command gets, if any.
 #[inline]
-pub(super) fn collection_marks(command: &Command<'_>, version: FeatureVersion) -> Option<i64> {
-    let revised = if collections::has_revision(command, version) { REVISED } else { 0 };
-    let unlimited = if version >= FeatureVersion::V5 && collections::grows(command) { UNLIMITED } else { 0 };
-    let identifying = if version >= FeatureVersion::V6 && collections::identifies(command) { IDENTIFYING } else { 0 };
-    let unwatched = if version >= FeatureVersion::V6 && collections::keeps_watches(command) { UNWATCHED } else { 0 };
+pub(super) fn collection_marks(command: &Command<'_>) -> Option<i64> {
+    let revised = if collections::has_revision(command) { REVISED } else { 0 };
+    let unlimited = if collections::grows(command) { UNLIMITED } else { 0 };
+    let identifying = if collections::identifies(command) { IDENTIFYING } else { 0 };
+    let unwatched = if collections::keeps_watches(command) { UNWATCHED } else { 0 };
     Some(revised | unlimited | identifying | unwatched).filter(|marks| *marks != 0)
 }
 
-/// Gives the collection commands within an encoded command, carried or not, the marks that `version` allows.
-pub(crate) fn revise_collections(bytes: &mut [u8], version: FeatureVersion) {
-    let Some(command) = Command::decode(bytes).ok().filter(|_| version >= FeatureVersion::V4) else { return };
+/// Gives the collection commands within an encoded command, carried or not, their marks.
+pub(crate) fn revise_collections(bytes: &mut [u8], _version: FeatureVersion) {
+    let Ok(command) = Command::decode(bytes) else { return };
     let start = command.encoded_len() - command.executed().encoded_len();
     edit_each(&mut bytes[start..], &mut |leaf| {
-        if let Some(number) =
-            Command::decode(leaf).ok().and_then(|it| Some(it.number | collection_marks(&it, version)?))
-        {
+        if let Some(number) = Command::decode(leaf).ok().and_then(|it| Some(it.number | collection_marks(&it)?)) {
             leaf[NUMBER_AT..TIME_AT].copy_from_slice(&number.to_le_bytes());
         }
     });
@@ -345,30 +305,31 @@ pub(super) fn with_optional_tokens(write: &Command<'_>, is_wanted: impl Fn(&Comm
 #[inline]
 pub(crate) fn reply_limit(
     command: &Command<'_>,
-    version: FeatureVersion,
+    _version: FeatureVersion,
     bytes_max: usize,
 ) -> Option<(Range<usize>, [u8; 8])> {
     let executed = command.executed();
-    let limit = || i64::from(i32::try_from(bytes_max.max(1)).unwrap_or(i32::MAX));
-    let (at, field) = if version < FeatureVersion::V6 {
-        collections::takes_limit_in_time(&executed).then(|| (TIME_AT, limit()))?
-    } else if collections::takes_reply_limit(&executed) {
-        let number = (executed.number & !REPLY_LIMIT) | collection_marks(&executed, version).unwrap_or(0);
-        (NUMBER_AT, number | (limit() << REPLY_LIMIT_SHIFT))
-    } else {
-        return None;
-    };
-    let start = command.encoded_len() - executed.encoded_len() + at;
-    Some((start..start + size_of::<i64>(), field.to_le_bytes()))
+    let number = limited_number(&executed, bytes_max)?;
+    let start = command.encoded_len() - executed.encoded_len();
+    Some((start + NUMBER_AT..start + TIME_AT, number.to_le_bytes()))
+}
+
+/// Returns the `number` of a command with a reply limit and its marks; `None` if it takes no limit.
+#[inline]
+fn limited_number(command: &Command<'_>, bytes_max: usize) -> Option<i64> {
+    collections::takes_reply_limit(command).then(|| {
+        let limit = i64::from(i32::try_from(bytes_max.max(1)).unwrap_or(i32::MAX));
+        (command.number & !REPLY_LIMIT) | collection_marks(command).unwrap_or(0) | (limit << REPLY_LIMIT_SHIFT)
+    })
 }
 
 /// Shares a number of bytes for replies among the commands within an encoded one that take a limit.
 ///
 /// Each `XCLAIM` gets the whole limit, because its entries stay in the stream if the reply of a transaction is dropped.
-fn set_reply_limit(bytes: &mut [u8], version: FeatureVersion, bytes_max: usize) {
+fn set_reply_limit(bytes: &mut [u8], bytes_max: usize) {
     let (mut count, mut claim_count) = (0_usize, 0);
     edit_each(bytes, &mut |leaf| {
-        if let Some(command) = Command::decode(leaf).ok().filter(|it| reply_limit(it, version, 0).is_some()) {
+        if let Some(command) = Command::decode(leaf).ok().filter(collections::takes_reply_limit) {
             count += 1;
             claim_count += usize::from(collections::is_delivery(&command));
         }
@@ -379,9 +340,9 @@ fn set_reply_limit(bytes: &mut [u8], version: FeatureVersion, bytes_max: usize) 
     let share = bytes_max / (count - claim_count).max(1);
     edit_each(bytes, &mut |leaf| {
         let limit =
-            |it: Command<'_>| reply_limit(&it, version, if collections::is_delivery(&it) { bytes_max } else { share });
-        if let Some((at, field)) = Command::decode(leaf).ok().and_then(limit) {
-            leaf[at].copy_from_slice(&field);
+            |it: Command<'_>| limited_number(&it, if collections::is_delivery(&it) { bytes_max } else { share });
+        if let Some(number) = Command::decode(leaf).ok().and_then(limit) {
+            leaf[NUMBER_AT..TIME_AT].copy_from_slice(&number.to_le_bytes());
         }
     });
 }

@@ -35,8 +35,7 @@ use super::collections;
 use super::command::{Change, Command, Op};
 use super::custom::{Instances, Machines, wants_positions};
 use super::extension::evaluation::logged_messages;
-use super::extension::transaction;
-use super::hosted::{Hosted, Maker};
+use super::hosted::Maker;
 use super::idempotency::source::{self, Turn};
 use super::idempotency::{Attempt, Requests, floor, request};
 use super::keys::coverage::Coverage;
@@ -48,6 +47,7 @@ use super::keys::strings;
 use super::leases::lease::{self, At, LeaseNews};
 use super::leases::renewals::Renewals;
 use super::leases::{Leases, staged};
+use super::legacy::NO_HOSTED_MACHINE;
 use super::listing;
 use super::module::{Context, Effect, Notice};
 use super::proposed::{self, ACCEPTED, Proposed};
@@ -63,12 +63,11 @@ use crate::util::sync::lines::{LineReader, LineWriter};
 use unfinished::Keys;
 use watches::WatchedKeys;
 
-pub use super::module::News;
 pub(crate) use access::{SweepTime, key_end};
 pub(crate) use pins::Preview;
 
 /// The number of tables beside the keys.
-const TABLES: usize = 7;
+const TABLES: usize = 6;
 const SCRATCH_BYTES_MAX: usize = 64 << 10;
 
 const STAGED_TRANSACTION: &str = "ERR transactions are not supported under a PREFIX lease; send the writes without \
@@ -90,13 +89,12 @@ pub struct State {
     requests: Requests,
     proposed: LazyBox<Table<Proposed>>,
     modules: Modules,
-    hosted: Hosted,
     /// So many tables the present pass of the scrub has gone through.
     scrubbed: usize,
     /// Where other threads read the keys, if any do.
     lines: Option<Box<LineWriter>>,
     /// Notifications from the most recently applied entries.
-    news: LazyBox<Vec<LeaseNews>>,
+    lease_events: LazyBox<Vec<LeaseNews>>,
     publications: LazyBox<Vec<Publication>>,
     notices: LazyBox<Vec<Notice>>,
     /// Of the last entry applied, until it is taken.
@@ -129,10 +127,9 @@ impl State {
             requests: Requests::default(),
             proposed: LazyBox::default(),
             modules: Modules::default(),
-            hosted: Hosted::default(),
             scrubbed: 0,
             lines: None,
-            news: LazyBox::default(),
+            lease_events: LazyBox::default(),
             publications: LazyBox::default(),
             notices: LazyBox::default(),
             effect: None,
@@ -145,9 +142,14 @@ impl State {
 
     /// Adds the application's state machines.
     #[must_use]
-    pub(crate) fn hosting(mut self, Application { maker, machines }: Application<'_>) -> Self {
-        machines.inspect(|machines| self.modules.set_machines(machines));
-        Self { hosted: Hosted::new(maker), ..self }
+    pub(crate) fn with_machines(mut self, machines: &Machines) -> Self {
+        self.modules.set_machines(machines);
+        self
+    }
+
+    #[must_use]
+    pub(crate) fn hosting(self, application: Application<'_>) -> Self {
+        application.machines.into_iter().fold(self, Self::with_machines)
     }
 
     // ---- queries ----
@@ -157,7 +159,7 @@ impl State {
     pub fn digest(&self) -> u64 {
         let Self { kv, leases: Leases { table, staged, .. }, requests: Requests { answered, sources }, .. } = self;
         let records = [table.digest(), staged.digest(), self.proposed.digest(), sources.digest(), answered.digest()];
-        let others = [kv.digest(), self.modules.totals().digest, self.hosted.digest()];
+        let others = [kv.digest(), self.modules.totals().digest];
         records.into_iter().chain(others).fold(0, u64::wrapping_add)
     }
 
@@ -245,7 +247,7 @@ impl State {
 
     /// Takes what has happened to leases since it was taken last, or entries were applied again.
     pub(crate) fn take_notifications(&mut self) -> Vec<LeaseNews> {
-        self.news.existing_mut().map(core::mem::take).unwrap_or_default()
+        self.lease_events.existing_mut().map(core::mem::take).unwrap_or_default()
     }
 
     /// Returns the messages of the entries applied last, if there are any.
@@ -284,7 +286,7 @@ impl State {
 
     /// Drops undelivered notifications.
     pub fn forget_news(&mut self) {
-        self.news.reset();
+        self.lease_events.reset();
         self.publications.reset();
         self.notices.reset();
         self.effect = None;
@@ -480,7 +482,7 @@ impl State {
             && command.is_deferrable()
             && let Some(resource) = lease::staging(&self.leases.table, at, command)
         {
-            if transaction::within(command).is_some() {
+            if command.executed().is_transaction() {
                 return answer.error(STAGED_TRANSACTION);
             } else if collections::is_pop(command) {
                 return answer.error(evaluation::STAGED_REPLY);
@@ -491,7 +493,7 @@ impl State {
         }
         // `Kv` refuses a read in the log.
         let target = if command.op.is_write() { family_of(command).target } else { Target::Keys };
-        let has_records = matches!(target, Target::Module(_) | Target::Leases | Target::Hosted);
+        let has_records = matches!(target, Target::Module(_) | Target::Leases);
         let records_before = has_records.then(|| watches::records_digest(self));
         match target {
             Target::Keys | Target::Listing => {
@@ -515,18 +517,18 @@ impl State {
                 }
             }
             Target::Leases => {
-                if let Some(news) = self.leases.apply(&mut self.kv, (at, fence), command, answer) {
-                    let channel = [b"lease:", &news.resource[..]].concat();
-                    Publication::push(&mut self.publications, at.id.index, [&channel, &news.message()]);
+                if let Some(event) = self.leases.apply(&mut self.kv, (at, fence), command, answer) {
+                    let channel = [b"lease:", &event.resource[..]].concat();
+                    Publication::push(&mut self.publications, at.id.index, [&channel, &event.message()]);
                     // Every change ends the previous token.
                     if self.module::<Instances>().watches_leases() {
-                        self.modules.edit_one(|all: &mut Instances| all.on_lease_end(at, &news.resource));
+                        self.modules.edit_one(|all: &mut Instances| all.on_lease_end(at, &event.resource));
                     }
-                    self.news.push(news);
+                    self.lease_events.push(event);
                 }
             }
             Target::Requests => self.requests.apply(at, command, answer),
-            Target::Hosted => self.hosted.apply(at, command, answer),
+            Target::Hosted => answer.error(NO_HOSTED_MACHINE),
             Target::Group => self.execute_in_group(at, command, answer),
         }
         if let Some(before) = records_before {
@@ -591,7 +593,6 @@ impl State {
 
     /// Answers a read from the applied state.
     pub fn read(&self, time: LogTime, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        let slot = || slot_of(command.key);
         // `Kv` refuses a write.
         match if command.op.is_write() { Target::Keys } else { family_of(command).target } {
             Target::Keys | Target::Group => self.kv.read(self.key_clock.moment(time), command, answer),
@@ -601,8 +602,10 @@ impl State {
             Target::Module(_) => self.modules.of(command).expect("its family has one").read(time, command, answer),
             Target::Listing => listing::read(&self.modules, self.slots(), command, answer),
             Target::Leases => self.leases.read(time, command, answer),
-            Target::Requests => request::read(&self.requests.answered, slot(), time, command.value, answer),
-            Target::Hosted => self.hosted.ask(slot(), command.value, answer),
+            Target::Requests => {
+                request::read(&self.requests.answered, slot_of(command.key), time, command.value, answer)
+            }
+            Target::Hosted => answer.error(NO_HOSTED_MACHINE),
         }
     }
 
@@ -661,13 +664,13 @@ impl State {
 
     /// Returns what stands beside the keys.
     fn tables(&self) -> [&dyn AnyTable; TABLES] {
-        let Self { leases, requests: Requests { answered, sources }, modules, hosted, proposed, .. } = self;
-        [&leases.table, &leases.staged, answered, modules, hosted, proposed, sources]
+        let Self { leases, requests: Requests { answered, sources }, modules, proposed, .. } = self;
+        [&leases.table, &leases.staged, answered, modules, proposed, sources]
     }
 
     fn tables_mut(&mut self) -> [&mut dyn AnyTable; TABLES] {
-        let Self { leases, requests: Requests { answered, sources }, modules, hosted, proposed, .. } = self;
-        [&mut leases.table, &mut leases.staged, answered, modules, hosted, proposed, sources]
+        let Self { leases, requests: Requests { answered, sources }, modules, proposed, .. } = self;
+        [&mut leases.table, &mut leases.staged, answered, modules, proposed, sources]
     }
 
     /// Whether a slot holds more than keys.
@@ -773,8 +776,8 @@ impl State {
 
 impl Hash for State {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Self { kv, leases, requests, proposed, modules, hosted, .. } = self;
-        (&**kv, leases, requests, proposed, modules, hosted.digest()).hash(state);
+        let Self { kv, leases, requests, proposed, modules, .. } = self;
+        (&**kv, leases, requests, proposed, modules).hash(state);
         self.key_clock.hash(state);
     }
 }

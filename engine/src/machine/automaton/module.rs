@@ -1,11 +1,10 @@
 //! The descriptors of the state machine commands, and their module.
 
 use super::{Automaton, Chart, MachineVerb, Moved, Occurrence, RULES_MAX, STEP_BYTES_MAX};
-use crate::base::feature::FeatureVersion;
 use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::{Command, Flags};
+use crate::machine::command::{Command, Flags, Opcode};
 use crate::machine::descriptor::{Descriptor, Fencing, Keys, Right};
 use crate::machine::growth::record_bytes;
 use crate::machine::module::{Context, ModuleState, find_state};
@@ -14,8 +13,8 @@ use crate::machine::table::{Divisible, Table, Totals};
 pub(in crate::machine) type Automata = Table<Automaton>;
 
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
-    if command.is_extension() {
-        return (command.subcommand() == 0).then_some(&APPLY_USING);
+    if let Opcode::Extension(_, subcommand) = command.opcode() {
+        return (subcommand == 0).then_some(&APPLY_USING);
     }
     match (command.op.is_write(), command.flags.0) {
         (true, verb) => WRITES.get(usize::from(verb)),
@@ -34,7 +33,6 @@ const WRITES: &[Descriptor] = &[
     APPLY,
     Descriptor { name: "sm.delete", is_valid: Some(|delete| delete.value.is_empty()), growth: |_| 0, ..APPLY },
     Descriptor {
-        since: FeatureVersion::V3,
         // A retry may be stamped although the first attempt, before an upgrade, was not.
         request_digest: Some(|apply| Command { flags: Flags(MachineVerb::Apply as u8), ..*apply }.request_digest()),
         ..APPLY
@@ -50,7 +48,6 @@ const APPLY: Descriptor = Descriptor {
 };
 
 const APPLY_USING: Descriptor = Descriptor {
-    since: FeatureVersion::V3,
     is_valid: Some(|apply| Occurrence::of(apply).is_some() && apply.nested().next().is_none()),
     growth: |apply| record_bytes(apply) + 2 * STEP_BYTES_MAX + 4 * RULES_MAX,
     ..APPLY

@@ -1,7 +1,7 @@
 //! The commands on instances, and their encoding in [envelopes](crate::machine::extension).
 //!
 //! The arguments of a call, query or upgrade are the machine's name as an item, and then the input. The leader puts the
-//! version into the envelope's `time`, and from feature version 5 marks a call there with [`FIRES_ALL`].
+//! version into the envelope's `time`, and marks a call there with [`FIRES_ALL`].
 
 use core::ops::Range;
 use core::time::Duration;
@@ -16,14 +16,13 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, LogIndex};
 use crate::machine::application::{ApplicationId, Contents, Lifetime};
 use crate::machine::carried::Carried;
-use crate::machine::command::{Command, ENVELOPE, HEAD_BYTES, Op, TIME_AT, push_item};
+use crate::machine::command::{Command, ENVELOPE, HEAD_BYTES, Module, Op, Opcode, TIME_AT, push_item};
 use crate::machine::descriptor::{Descriptor, Fencing, Keys, RecordChange, Right};
-use crate::machine::extension::{Encoded, Extension, open};
+use crate::machine::extension::{Encoded, open};
 use crate::machine::keys::precopy::{push_item_with, split_item};
+use crate::machine::legacy::{FIRES_ALL, POLLS, Rules, SHORT};
 use crate::machine::request::REQUEST_ID_BYTES_MAX;
 use crate::machine::table::numbers;
-
-pub(in crate::machine) const MODULE: u8 = 13;
 
 const CALL: u8 = 0;
 const QUERY: u8 = 1;
@@ -40,17 +39,11 @@ pub(super) const POLL: u8 = 16;
 pub(super) const LOAD: u8 = 17;
 const QUERY_WITH_POSITIONS: u8 = 23;
 
-/// In the `time` of the second entry of an audit: a difference leads to a [poll](super::poll), and is no fault.
-const POLLS: i64 = 1;
-/// In the `time` of a wake entry: it fires [`SHORT_WAKE_TIMERS`] instead of [`TIMERS_PER_ENTRY`], so that its turn is short.
-const SHORT: i64 = 1;
+/// The most timers that a [`SHORT`] wake entry fires.
 pub(super) const SHORT_WAKE_TIMERS: usize = 256;
 pub(super) const TIMERS_PER_ENTRY: usize = 1024;
-/// All due timers fire before the input, however many they are.
-const FIRES_ALL: i64 = 1 << 32;
 /// The machine does not run. The call gets the reply that is stored for its id, or else `WRONGTYPE` for its stream.
 pub(crate) const BLOCKED: i64 = 1 << 33;
-const MARKS: i64 = FIRES_ALL | BLOCKED;
 
 /// An input or a query for the instance under a key. Its answer is the machine's reply, as a byte string.
 #[derive(Clone, Copy, Debug)]
@@ -82,7 +75,7 @@ impl<'a> Call<'a> {
         Self { subcommand: QUERY, ..Self::new(key, machine, input) }
     }
 
-    /// Has a query also return the position of each output stream at its answer. An input ignores it. Needs feature version 6.
+    /// Has a query also return the position of each output stream at its answer. An input ignores it.
     ///
     /// The answer is an array of the reply and the positions. Each of those is an array of a stream's key, and the id of the last
     /// event that the reply reflects.
@@ -120,8 +113,7 @@ impl<'a> Call<'a> {
         buffer.extend_from_slice(key);
         push_item_with(buffer, |arguments| self.push_arguments(arguments));
         let op = if self.is_write() { Op::Machine } else { Op::MachineInfo };
-        let (number, value) =
-            (u16::from_be_bytes([MODULE, subcommand]).into(), &buffer[id_len + HEAD_BYTES + key.len()..]);
+        let (number, value) = (Module::Instances.number(subcommand), &buffer[id_len + HEAD_BYTES + key.len()..]);
         let head = Command { op, flags: ENVELOPE, number, time: 0, key, value }.head();
         buffer[id_len..][..HEAD_BYTES].copy_from_slice(&head);
         let (request, encoded) = buffer.split_at(id_len);
@@ -138,7 +130,7 @@ impl<'a> Call<'a> {
     pub fn encode(&self) -> Encoded {
         let mut arguments = Vec::new();
         self.push_arguments(&mut arguments);
-        Encoded::new([MODULE, self.subcommand], self.key, &arguments, None)
+        Encoded::new((Module::Instances, self.subcommand), self.key, &arguments, None)
     }
 
     /// Whether it is an input, as opposed to a query.
@@ -158,7 +150,7 @@ impl<'a> Call<'a> {
     #[inline]
     #[must_use]
     pub fn arguments_of(command: &Command<'a>) -> Option<(&'a [u8], &'a [u8])> {
-        let (CALL | QUERY | QUERY_WITH_POSITIONS, arguments) = open(command, MODULE)? else { return None };
+        let (CALL | QUERY | QUERY_WITH_POSITIONS, arguments) = open(command, Module::Instances)? else { return None };
         user::split(arguments).map(|(machine, _, input)| (machine, input))
     }
 
@@ -188,7 +180,7 @@ impl Maintenance {
     /// Builds the command for the instance under `key`.
     #[must_use]
     pub fn encode(self, key: &[u8]) -> Encoded {
-        Encoded::new([MODULE, self as u8], key, b"", None)
+        Encoded::new((Module::Instances, self as u8), key, b"", None)
     }
 
     /// Returns what a command does, if it is one of these.
@@ -238,14 +230,21 @@ pub(super) enum Request<'a> {
 
 impl<'a> Request<'a> {
     pub(super) fn of(command: &Command<'a>) -> Option<Self> {
-        let (subcommand, arguments) = open(command, MODULE)?;
+        let (subcommand, arguments) = open(command, Module::Instances)?;
+        let rules = Rules::of(command);
         let named = || split_item(arguments).filter(|(machine, _)| is_valid_name(machine));
         let versioned = |is_call: bool| {
-            let mark = if is_call { command.time & MARKS } else { 0 };
+            let mark = if is_call { command.time & (FIRES_ALL | BLOCKED) } else { 0 };
             let version = u32::try_from(command.time & !mark).ok()?;
             let (machine, user, input) =
                 user::split_valid(arguments).filter(|(_, user, _)| is_call || user.is_none())?;
-            Some(Versioned { machine, user, version, fires_all: mark != 0, input: is_call.then_some(input) })
+            Some(Versioned {
+                machine,
+                user,
+                version,
+                fires_all: rules.fires_all_timers(),
+                input: is_call.then_some(input),
+            })
         };
         Some(match (subcommand, arguments) {
             (CALL, _) => Self::Call(versioned(true)?),
@@ -259,14 +258,14 @@ impl<'a> Request<'a> {
             (FREEZE, _) => {
                 numbers(arguments).map(|([index], reason)| Self::Fault { generation: LogIndex(index), reason })?
             }
-            (WAKE, _) => Self::Wake(if command.time == SHORT { SHORT_WAKE_TIMERS } else { TIMERS_PER_ENTRY }),
+            (WAKE, _) => Self::Wake(if rules.is_short_wake() { SHORT_WAKE_TIMERS } else { TIMERS_PER_ENTRY }),
             (SEAL, []) => Self::Seal,
             (POLL, _) => postcard::from_bytes(arguments).ok().map(|(since, motion)| Self::Poll(since, motion))?,
             (journal::SWITCH, _) => Self::Journal(Switch::of(command)?),
             (journal::DUMP, []) => Self::DumpForReplay,
             (journal::DUMP_PART, _) => Self::DumpPart(u64::from_le_bytes(arguments.try_into().ok()?)),
             (LOAD, _) => Self::Load(SnapshotPart::of(command)?),
-            (VERIFY, _) if command.time == POLLS => {
+            (VERIFY, _) if rules.polls() => {
                 numbers(arguments).map(|([index, digest], _)| Self::Compare(LogIndex(index), digest))?
             }
             (VERIFY, _) => {
@@ -298,67 +297,58 @@ impl<'a> Versioned<'a> {
     }
 
     /// Returns what the leader puts there.
-    pub(crate) fn stamp(&self, version: u32, features: FeatureVersion) -> i64 {
-        i64::from(version) | if self.input.is_some() && features >= FeatureVersion::V5 { FIRES_ALL } else { 0 }
+    pub(crate) fn stamp(&self, version: u32, _version: FeatureVersion) -> i64 {
+        i64::from(version) | if self.input.is_some() { FIRES_ALL } else { 0 }
     }
 }
 
 /// Whether a command is a [`Versioned`] write.
 pub(in crate::machine) fn takes_version(command: &Command<'_>) -> bool {
-    matches!(open(command, MODULE), Some((CALL | UPGRADE, _)))
+    matches!(command.opcode(), Opcode::Extension(Module::Instances, CALL | UPGRADE))
 }
 
 /// Whether the answer to a command comes from a machine.
 pub(crate) fn is_answered_by_machine(command: &Command<'_>) -> bool {
-    matches!(open(command, MODULE), Some((CALL | LOAD, _)))
+    matches!(command.opcode(), Opcode::Extension(Module::Instances, CALL | LOAD))
 }
 
-/// Marks an encoded command that is due, as far as every node understands that: the end of an audit with [`POLLS`] if the host
+/// Marks an encoded command that is due: the end of an audit with [`POLLS`] if the host
 /// `runs_chores`, and a wake entry as [`SHORT`].
-pub(crate) fn mark_due(bytes: &mut [u8], features: FeatureVersion, runs_chores: bool) {
-    let mark = match Command::decode(bytes).ok().and_then(|command| open(&command, MODULE)) {
-        Some((VERIFY, _)) if runs_chores && features >= FeatureVersion::V5 => POLLS,
-        Some((WAKE, _)) if features >= FeatureVersion::V6 => SHORT,
+pub(crate) fn mark_due(bytes: &mut [u8], _version: FeatureVersion, runs_chores: bool) {
+    let mark = match Command::decode(bytes).ok().and_then(|command| open(&command, Module::Instances)) {
+        Some((VERIFY, _)) if runs_chores => POLLS,
+        Some((WAKE, _)) => SHORT,
         _ => return,
     };
     bytes[TIME_AT..HEAD_BYTES].copy_from_slice(&mark.to_le_bytes());
 }
 
-/// From feature version 5, the leader marks a resumption as revised. It then always opens a [poll](super::poll).
-pub(in crate::machine) fn has_revision(command: &Command<'_>) -> bool {
-    matches!(open(command, MODULE), Some((RESUME, _)))
-}
-
-pub(super) fn is_revised(command: &Command<'_>) -> bool {
-    Extension::of(command).is_some_and(|extension| extension.is_revised())
-}
-
 #[inline]
 pub(crate) fn wants_positions(command: &Command<'_>) -> bool {
-    matches!(open(command, MODULE), Some((QUERY_WITH_POSITIONS, _)))
+    matches!(command.opcode(), Opcode::Extension(Module::Instances, QUERY_WITH_POSITIONS))
 }
 
 pub(crate) fn is_call(command: &Command<'_>) -> bool {
-    matches!(open(command, MODULE), Some((CALL, _)))
+    matches!(command.opcode(), Opcode::Extension(Module::Instances, CALL))
 }
 
 /// Whether a command, carried or not, deletes an instance.
 pub(crate) fn is_delete(command: &Command<'_>) -> bool {
-    matches!(open(&command.executed(), MODULE), Some((DELETE, _)))
+    matches!(command.executed().opcode(), Opcode::Extension(Module::Instances, DELETE))
 }
 
 /// Whether a command, carried or not, resumes an instance.
 pub(crate) fn is_resume(command: &Command<'_>) -> bool {
-    matches!(open(&command.executed(), MODULE), Some((RESUME, _)))
+    matches!(command.executed().opcode(), Opcode::Extension(Module::Instances, RESUME))
 }
 
 /// Whether it is an operator's write that needs no fencing token, as it leaves the machine's state alone.
 pub(in crate::machine) fn is_supervision(command: &Command<'_>) -> bool {
-    matches!(open(command, MODULE), Some((FREEZE | RESUME | journal::SWITCH, _)))
+    matches!(command.opcode(), Opcode::Extension(Module::Instances, FREEZE | RESUME | journal::SWITCH))
 }
 
 pub(super) fn fault(key: &[u8], generation: LogIndex, reason: &str) -> Encoded {
-    Encoded::new([MODULE, FREEZE], key, &[&generation.0.to_le_bytes(), reason.as_bytes()].concat(), None)
+    Encoded::new((Module::Instances, FREEZE), key, &[&generation.0.to_le_bytes(), reason.as_bytes()].concat(), None)
 }
 
 pub(super) fn upgrade(key: &[u8], machine: &str) -> Encoded {
@@ -367,15 +357,15 @@ pub(super) fn upgrade(key: &[u8], machine: &str) -> Encoded {
 
 /// The deadline only keeps the leader from taking it for an earlier one that is still in flight.
 pub(super) fn wake(key: &[u8], deadline: u64) -> Encoded {
-    Encoded::new([MODULE, WAKE], key, &deadline.to_le_bytes(), None)
+    Encoded::new((Module::Instances, WAKE), key, &deadline.to_le_bytes(), None)
 }
 
 pub(super) fn seal(key: &[u8]) -> Encoded {
-    Encoded::new([MODULE, SEAL], key, b"", None)
+    Encoded::new((Module::Instances, SEAL), key, b"", None)
 }
 
 pub(super) fn verify(key: &[u8], sealed: LogIndex, digest: u64) -> Encoded {
-    Encoded::new([MODULE, VERIFY], key, [sealed.0, digest].map(u64::to_le_bytes).as_flattened(), None)
+    Encoded::new((Module::Instances, VERIFY), key, [sealed.0, digest].map(u64::to_le_bytes).as_flattened(), None)
 }
 
 pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
@@ -393,45 +383,22 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
     const TIMERS: Descriptor = Descriptor { record_change: RecordChange::Always, ..AUDIT };
     const INPUT: Descriptor =
         Descriptor { name: "machine.call", right: Right::Both, fencing: Fencing::Required, ..WRITE };
-    let (subcommand, arguments) = open(command, MODULE)?;
-    Some(match subcommand {
-        CALL if command.time & MARKS != 0 || user::user_in(arguments).is_some() => {
-            &Descriptor { since: FeatureVersion::V5, ..INPUT }
-        }
+    Some(match open(command, Module::Instances)?.0 {
         CALL => &INPUT,
         EMIT => &emitter::DESCRIPTOR,
-        QUERY => &READ,
-        QUERY_WITH_POSITIONS => &Descriptor { since: FeatureVersion::V6, ..READ },
+        QUERY | QUERY_WITH_POSITIONS => &READ,
         INFO => &Descriptor { name: "machine.info", ..READ },
-        DUMP => &Descriptor { name: "machine.dump", ..READ },
+        DUMP | journal::DUMP | journal::DUMP_PART => &Descriptor { name: "machine.dump", ..READ },
         DELETE => &Descriptor { name: "machine.del", fencing: Fencing::Required, ..WRITE },
         FREEZE => &Descriptor { name: "machine.freeze", ..WRITE },
-        journal::DUMP => &Descriptor { name: "machine.dump", since: FeatureVersion::V5, ..READ },
-        journal::DUMP_PART => &Descriptor { name: "machine.dump", since: FeatureVersion::V6, ..READ },
         // A journal shows the inputs and replies.
-        journal::SWITCH => {
-            &Descriptor { name: "machine.journal", since: FeatureVersion::V5, right: Right::Both, ..WRITE }
-        }
-        RESUME if is_revised(command) => &Descriptor { since: FeatureVersion::V5, has_revision: true, ..WRITE },
-        RESUME => &WRITE,
+        journal::SWITCH => &Descriptor { name: "machine.journal", right: Right::Both, ..WRITE },
+        RESUME => &Descriptor { has_revision: true, ..WRITE },
         // Not internal, because a node submits it like a client's write.
         UPGRADE => &Descriptor { name: "machine|activate", ..WRITE },
-        POLL => &Descriptor {
-            name: "machine|activate",
-            since: FeatureVersion::V5,
-            record_change: RecordChange::Never,
-            ..WRITE
-        },
-        LOAD => &Descriptor {
-            name: "machine.load",
-            since: FeatureVersion::V5,
-            fencing: Fencing::Required,
-            has_listed_arguments: true,
-            ..WRITE
-        },
-        VERIFY if command.time == POLLS => &Descriptor { since: FeatureVersion::V5, ..AUDIT },
+        POLL => &Descriptor { name: "machine|activate", record_change: RecordChange::Never, ..WRITE },
+        LOAD => &Descriptor { name: "machine.load", fencing: Fencing::Required, has_listed_arguments: true, ..WRITE },
         SEAL | VERIFY => &AUDIT,
-        WAKE if command.time == SHORT => &Descriptor { since: FeatureVersion::V6, ..TIMERS },
         WAKE => &TIMERS,
         _ => return None,
     })

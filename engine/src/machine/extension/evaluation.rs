@@ -5,10 +5,10 @@
 //! its reply. Replicas run no script.
 //!
 //! ```text
-//!  script    items: client (from feature version 4), sha, source, caller, number of keys, keys, arguments
+//!  script    items: client (optional), sha, source, caller, number of keys, keys, arguments
 //!  publish   items: channel, message; time: one more than the subscribers at the client's node, or 0
 //!  claim     one blocking command, or the write that gives its result back; time: its hints
-//!  effects   items: the request's digest, its reply, its messages if any (from feature version 5); nested: the writes
+//!  effects   items: the request's digest, its reply, its messages if any; nested: the writes
 //! ```
 //!
 //! A node that does not resend writes gives a claim a request id, under which its reply is kept whole. The id's contents are the
@@ -29,11 +29,10 @@ use std::borrow::Cow;
 
 use super::transaction::Transaction;
 use super::{Encoded, envelope, only_nested, open};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::scheduler::Budget;
 use crate::machine::answer::{Answer, AnswerSink};
-use crate::machine::command::{Command, HEAD_BYTES, Items, Op, count_items, items, push_item};
+use crate::machine::command::{Command, HEAD_BYTES, Items, Module, Op, Opcode, count_items, items, push_item};
 use crate::machine::database;
 use crate::machine::descriptor::{Access, Descriptor, Fencing, INTERNAL, Keys, Layout, Right, Run};
 use crate::machine::keys::kv::{Kv, Moment, digest_of_record};
@@ -47,7 +46,6 @@ pub use sources::Sources;
 /// The reply to a script that calls a command which cannot run within one.
 pub const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 
-pub(in crate::machine) const MODULE: u8 = 22;
 const EFFECTS: u8 = 0;
 const RECEIPT: u8 = 1;
 const SCRIPT: u8 = 2;
@@ -89,7 +87,6 @@ const RUNS_SCRIPT: Descriptor = Descriptor {
 
 const RUNS_CLIENT_SCRIPT: Descriptor = Descriptor {
     keys: Keys::Listed(Layout::Counted(KEY_COUNT_AT + 1)),
-    since: FeatureVersion::V4,
     request_digest: Some(digest_without_client),
     ..RUNS_SCRIPT
 };
@@ -189,7 +186,7 @@ impl Script<'_> {
         self.encode_for(None, route, args)
     }
 
-    /// As [`Script::encode`]. With a client, the command needs feature version 4.
+    /// As [`Script::encode`], with what the leader needs to know about the client.
     #[must_use]
     pub fn encode_for<'a>(
         &self,
@@ -202,7 +199,7 @@ impl Script<'_> {
         let subcommands =
             if client.is_some() { [CLIENT_SCRIPT, READ_ONLY_CLIENT_SCRIPT] } else { [SCRIPT, READ_ONLY_SCRIPT] };
         let head = client.as_deref().into_iter().chain([self.sha, self.source, self.caller]);
-        let id = [MODULE, subcommands[usize::from(self.is_read_only)]];
+        let id = (Module::Evaluation, subcommands[usize::from(self.is_read_only)]);
         Encoded::of_items(id, key, head.chain(args.map(|arg| arg as &[u8])))
     }
 }
@@ -223,7 +220,9 @@ impl<'a> Client<'a> {
     }
 
     fn of(script: &Command<'a>) -> Option<Self> {
-        let (CLIENT_SCRIPT | READ_ONLY_CLIENT_SCRIPT, arguments) = open(script, MODULE)? else { return None };
+        let (CLIENT_SCRIPT | READ_ONLY_CLIENT_SCRIPT, arguments) = open(script, Module::Evaluation)? else {
+            return None;
+        };
         let (flags, subscribers) = items(arguments).next()?.split_first()?;
         Some(Self { wants_report: *flags != 0, subscribers })
     }
@@ -233,8 +232,8 @@ impl<'a> Client<'a> {
 fn digest_without_client(script: &Command<'_>) -> u64 {
     let client_bytes = items(script.arguments()).next().map_or(0, |client| size_of::<u32>() + client.len());
     let subcommand = if script.subcommand() == CLIENT_SCRIPT { SCRIPT } else { READ_ONLY_SCRIPT };
-    let digest = digest_of_record(MODULE, &[subcommand], &script.arguments()[client_bytes..]);
-    digest_of_record(MODULE, script.key, &digest.to_le_bytes())
+    let digest = digest_of_record(Module::Evaluation as u8, &[subcommand], &script.arguments()[client_bytes..]);
+    digest_of_record(Module::Evaluation as u8, script.key, &digest.to_le_bytes())
 }
 
 /// One run of a script.
@@ -260,7 +259,7 @@ impl<'a> Invocation<'a> {
 
 /// Returns the script of a command, its stated number of keys, and its keys and arguments.
 fn split_script<'a>(command: &Command<'a>) -> Option<(Script<'a>, usize, Items<'a>)> {
-    let (subcommand, arguments) = open(command, MODULE).filter(|_| is_script(command))?;
+    let (subcommand, arguments) = open(command, Module::Evaluation).filter(|_| is_script(command))?;
     let mut list = items(arguments);
     if matches!(subcommand, CLIENT_SCRIPT | READ_ONLY_CLIENT_SCRIPT) {
         list.next()?;
@@ -274,10 +273,10 @@ fn split_script<'a>(command: &Command<'a>) -> Option<(Script<'a>, usize, Items<'
 /// Builds a `PUBLISH` for a script or transaction. The message is sent once their entry is applied.
 #[must_use]
 pub fn publish(channel: &[u8], message: &[u8]) -> Encoded {
-    Encoded::of_items([MODULE, PUBLISH], b"", [channel, message].into_iter())
+    Encoded::of_items((Module::Evaluation, PUBLISH), b"", [channel, message].into_iter())
 }
 
-/// Builds a [`publish`] that replies with the number of subscribers at the client's node. Only for feature version 4.
+/// Builds a [`publish`] that replies with the number of subscribers at the client's node.
 #[must_use]
 pub fn counted_publish(channel: &[u8], message: &[u8], subscriber_count: usize) -> Encoded {
     publish(channel, message).with_time(i64::try_from(subscriber_count).map_or(0, |count| count.saturating_add(1)))
@@ -302,16 +301,16 @@ pub fn declared_reads(command: &Command<'_>) -> Vec<Vec<u8>> {
 /// Returns the channel of a [`publish`].
 #[must_use]
 pub fn channel_of<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
-    items(open(command, MODULE).filter(|(subcommand, _)| *subcommand == PUBLISH)?.1).next()
+    items(open(command, Module::Evaluation).filter(|(subcommand, _)| *subcommand == PUBLISH)?.1).next()
 }
 
 pub(crate) fn claim(command: &Command<'_>) -> Encoded {
-    Encoded::around([MODULE, CLAIM], b"", command)
+    Encoded::around((Module::Evaluation, CLAIM), b"", command)
 }
 
 #[inline]
 fn is(command: &Command<'_>, subcommands: &[u8]) -> bool {
-    command.is_extension() && command.module() == MODULE && subcommands.contains(&command.subcommand())
+    matches!(command.opcode(), Opcode::Extension(Module::Evaluation, subcommand) if subcommands.contains(&subcommand))
 }
 
 pub(crate) fn is_script(command: &Command<'_>) -> bool {
@@ -366,10 +365,10 @@ pub(crate) fn overestimate_of(effects: &Command<'_>) -> Option<usize> {
 fn encode_effects(
     request: &Command<'_>,
     (arguments, writes): (&[&[u8]], &[u8]),
-    overestimate: Option<usize>,
+    overestimate: usize,
     bytes: &mut Vec<u8>,
 ) {
-    let (id, key) = ([MODULE, if is_claim(request) { RECEIPT } else { EFFECTS }], request.routing_key());
+    let (id, key) = ((Module::Evaluation, if is_claim(request) { RECEIPT } else { EFFECTS }), request.routing_key());
     let (start, len) = (HEAD_BYTES + key.len(), arguments.iter().map(|it| size_of::<u32>() + it.len()).sum::<usize>());
     bytes.reserve(start + size_of::<u32>() + len + writes.len());
     bytes.extend_from_slice(&[0; HEAD_BYTES]);
@@ -377,7 +376,7 @@ fn encode_effects(
     bytes.extend_from_slice(&u32::try_from(len).expect("the effects fit one entry").to_le_bytes());
     arguments.iter().for_each(|item| push_item(bytes, item));
     bytes.extend_from_slice(writes);
-    let time = overestimate.and_then(|bytes| i64::try_from(bytes).ok()?.checked_add(1)).unwrap_or(0);
+    let time = i64::try_from(overestimate).ok().and_then(|bytes| bytes.checked_add(1)).unwrap_or(0);
     let head = Command { time, ..envelope(id, key, &bytes[start..]) }.head();
     bytes[..HEAD_BYTES].copy_from_slice(&head);
 }
@@ -415,14 +414,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_needs_feature_version_4_and_does_not_change_the_request() {
+    fn a_client_does_not_change_the_request() {
         let script = Script { sha: b"sha", source: b"return 1", caller: b"ann", is_read_only: false };
         let args = || [&b"1"[..], b"key", b"arg"].into_iter();
         let client = Client { wants_report: true, subscribers: b"some" };
         let (plain, with_client) = (script.encode(b"", args()), script.encode_for(Some(client), b"", args()));
         let commands = [plain.command(), with_client.command()];
         assert_eq!(commands.map(|command| command.validate()), [Ok(()), Ok(())]);
-        assert_eq!(commands.map(|command| command.min_version()), [FeatureVersion::V3, FeatureVersion::V4]);
         assert_eq!(commands[0].request_digest(), commands[1].request_digest());
         assert_eq!(declared_reads(&commands[1]), [b"key"]);
     }

@@ -32,9 +32,10 @@ use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::caller::digest_without_user;
 use crate::machine::command::{Command, Op};
 use crate::machine::custom::is_answered_by_machine;
-use crate::machine::extension::{Extension, evaluation, transaction};
+use crate::machine::extension::{evaluation, transaction};
 use crate::machine::keys::key::Key;
 use crate::machine::leases::lease::At;
+use crate::machine::legacy::Rules;
 use crate::machine::table::{Record, SLOT_BYTES_MAX, Table, numbers};
 
 /// How long a session lasts, in nanoseconds of logged time.
@@ -76,7 +77,7 @@ pub(in crate::machine) struct Answered {
 
 /// Marks the record of an [`ApplicationId`], in the byte that says what is kept.
 const APPLICATION: u8 = 0x80;
-/// Marks a record with a user, who follows that byte. Only entries of feature version 4 make one.
+/// Marks a record with a user, who follows that byte.
 const OWNED: u8 = 0x40;
 const MARKS: u8 = APPLICATION | OWNED;
 const OF_MACHINE: u8 = 4;
@@ -216,7 +217,7 @@ pub(super) fn keep(answered: &mut Table<Answered>, at: At, name: &[u8], command:
     if !is_receipt && error.is_some_and(|text| text.starts_with(b"OVERLOAD")) {
         return;
     }
-    let transaction = transaction::within(command).filter(Extension::is_revised);
+    let transaction = Some(command.executed()).filter(|it| it.is_transaction() && Rules::of(it).is_revised());
     let kept = match (transaction, error) {
         (Some(transaction), None) if transaction.is_aborted() => Kept::Aborted,
         (Some(_), Some(error)) if error == transaction::REPLY_DROPPED.as_bytes() => Kept::TooLong,

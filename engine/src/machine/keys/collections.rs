@@ -8,12 +8,11 @@
 //!
 //! # Format
 //! A family's module id and a command's position in its table are part of the log. So are its replies, which request ids store.
-//! `time` holds the wall clock of a stream command, the seed of a random one, or below feature version 6 the most bytes that a pop
-//! may answer.
+//! `time` holds the wall clock of a stream command, or the seed of a random one.
 //!
 //! # Bounds
-//! A collection holds what fits in memory; 64 MiB for an entry from before feature version 5. A command has 131,072 arguments,
-//! or from version 6 four times as many if it has one key. `room` has the rules for long replies.
+//! A collection holds what fits in memory. A command has 131,072 arguments, or four times as many if it has one key.
+//! `room` has the rules for long replies.
 
 mod ahead;
 mod algebra;
@@ -49,13 +48,13 @@ use hashbrown::HashTable;
 use super::history::SideEffect;
 use super::kv::{Collection, Kind, Kv, Moment, OwnedCollection, digest_of_key};
 use super::strings::{STRING_BYTES_MAX, WRONG_TYPE, change_text, text_of};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::{Command, items};
+use crate::machine::command::{Command, Module, Opcode, items};
 use crate::machine::descriptor::{Access, Descriptor, Keys, UNKNOWN};
-use crate::machine::extension::{Encoded, Extension};
+use crate::machine::extension::Encoded;
+use crate::machine::legacy::Rules;
 use args::Args;
 use spec::{Handler, Spec};
 
@@ -68,13 +67,20 @@ pub(in crate::machine) use streams::output;
 pub(crate) use streams::output::is_acknowledgement;
 pub use waiting::timeout_of;
 
-/// The module id of the first of [`FAMILIES`].
-pub(in crate::machine) const MODULE: u8 = 14;
-pub(in crate::machine) const MODULE_COUNT: u8 = 8;
-/// The module id of bitmaps. HyperLogLogs have the next, and both are strings.
-pub(in crate::machine) const STRINGS_MODULE: u8 = 23;
-pub(in crate::machine) const STRINGS_MODULE_COUNT: u8 = 2;
-static FAMILIES: [&[Spec]; (STRINGS_MODULE + STRINGS_MODULE_COUNT - MODULE) as usize] = [
+/// The modules of sets, sorted sets, lists and streams. Bitmaps and HyperLogLogs are strings.
+pub(in crate::machine) const MODULES: &[Module] = &[
+    Module::Sets,
+    Module::SortedSets,
+    Module::Lists,
+    Module::Streams,
+    Module::ConsumerGroups,
+    Module::Algebra,
+    Module::Moves,
+    Module::Waiting,
+];
+const FIRST_ID: u8 = Module::Sets as u8;
+/// By module id, from [`FIRST_ID`] on.
+static FAMILIES: [&[Spec]; (Module::HyperLogLogs as u8 - FIRST_ID + 1) as usize] = [
     sets::SPECS,
     sorted_sets::SPECS,
     lists::SPECS,
@@ -91,7 +97,7 @@ static FAMILIES: [&[Spec]; (STRINGS_MODULE + STRINGS_MODULE_COUNT - MODULE) as u
 
 /// Most arguments of a command on several keys, and most elements that one logged command combines.
 pub const ELEMENTS_MAX: usize = 1 << 17;
-/// Most arguments of a command on one key, from feature version 6. The feed can still number its changes.
+/// Most arguments of a command on one key. The feed can still number its changes.
 const ARGUMENTS_MAX: usize = 1 << 19;
 pub(in crate::machine) const NO_WORKING_MEMORY: &str = "OOM running the command would take a replica beyond \
     node.resident_max, so nothing was done; do less at a time or add memory";
@@ -99,11 +105,13 @@ const TOO_LARGE: &str = "ERR collection exceeds maximum allowed size (64 MiB)";
 
 /// Names a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Id([u8; 2]);
+pub struct Id((Module, u8));
 
 fn all() -> impl Iterator<Item = (Id, &'static Spec)> {
-    let family = |(module, specs): (u8, &'static [Spec])| (0..).zip(specs).map(move |(at, it)| (Id([module, at]), it));
-    (MODULE..).zip(FAMILIES).flat_map(family)
+    let family = |(module, specs): (u8, &'static [Spec])| {
+        (0..).zip(specs).map(move |(at, it)| (Id((Module::of(module), at)), it))
+    };
+    (FIRST_ID..).zip(FAMILIES).flat_map(family)
 }
 
 static BY_NAME: LazyLock<HashTable<Id>> = LazyLock::new(|| {
@@ -151,7 +159,8 @@ impl Id {
     }
 
     fn spec(self) -> &'static Spec {
-        &FAMILIES[usize::from(self.0[0] - MODULE)][usize::from(self.0[1])]
+        let (module, subcommand) = self.0;
+        &FAMILIES[usize::from(module as u8 - FIRST_ID)][usize::from(subcommand)]
     }
 }
 
@@ -162,12 +171,12 @@ fn build<'a>(name: &str, args: impl IntoIterator<Item = &'a [u8], IntoIter: Clon
 
 #[inline]
 fn spec_of(command: &Command<'_>) -> Option<&'static Spec> {
-    command.is_extension().then(|| spec_at(command.module(), command.subcommand()))?
+    command.is_extension().then(|| spec_at(command.module_id(), command.subcommand()))?
 }
 
 #[inline]
 fn spec_at(module: u8, subcommand: u8) -> Option<&'static Spec> {
-    FAMILIES.get(usize::from(module.wrapping_sub(MODULE)))?.get(usize::from(subcommand))
+    FAMILIES.get(usize::from(module.wrapping_sub(FIRST_ID)))?.get(usize::from(subcommand))
 }
 
 /// Whether an extension is a write that can be long because its collection is.
@@ -184,26 +193,19 @@ pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Des
     {
         return Some(&const { Descriptor { keys: Keys::None, ..sets::SPECS[0].descriptor } });
     }
-    spec_of(command).map(|spec| spec.revised.as_ref().filter(|_| is_revised(command)).unwrap_or(&spec.descriptor))
+    spec_of(command).map(|spec| &spec.descriptor)
 }
 
-/// Whether `version` or an earlier one has corrected the rules of a command.
+/// Whether a leader marks it as revised.
 #[inline]
-pub(in crate::machine) fn has_revision(command: &Command<'_>, version: FeatureVersion) -> bool {
-    spec_of(command).is_some_and(|spec| spec.revised.as_ref().is_some_and(|revised| revised.since <= version))
+pub(in crate::machine) fn has_revision(command: &Command<'_>) -> bool {
+    spec_of(command).is_some_and(|spec| spec.descriptor.has_revision)
 }
 
 /// Whether it is a logged write that may add to a collection.
 #[inline]
 pub(in crate::machine) fn grows(command: &Command<'_>) -> bool {
-    spec_of(command).is_some_and(|spec| spec.grows) && command.module() < STRINGS_MODULE
-}
-
-/// Whether it has more arguments than a node below feature version 6 accepts.
-pub(in crate::machine) fn is_long(command: &Command<'_>) -> bool {
-    command.value.len() > ELEMENTS_MAX * size_of::<u32>()
-        && spec_of(command).is_some()
-        && Args::of(command).nth(ELEMENTS_MAX).is_some()
+    spec_of(command).is_some_and(|spec| spec.grows) && !is_on_string(command)
 }
 
 /// Whether it is an `XADD` that has yet to get the wall clock.
@@ -222,18 +224,6 @@ pub(in crate::machine) fn identifies(command: &Command<'_>) -> bool {
 #[inline]
 pub(in crate::machine) fn keeps_watches(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| spec.keeps_watches)
-}
-
-fn is_identifying(command: &Command<'_>) -> bool {
-    Extension::of(command).is_some_and(|extension| extension.is_identifying())
-}
-
-fn is_unlimited(command: &Command<'_>) -> bool {
-    Extension::of(command).is_some_and(|extension| extension.is_unlimited())
-}
-
-fn is_revised(command: &Command<'_>) -> bool {
-    Extension::of(command).is_some_and(|extension| extension.is_revised())
 }
 
 /// Returns the name and the arguments with which a client sends a command.
@@ -256,19 +246,22 @@ pub(crate) fn is_write(command: &Command<'_>) -> bool {
 
 /// Whether it is a logged write to a collection, which a sink cannot store.
 pub(crate) fn writes_collection(command: &Command<'_>) -> bool {
-    is_write(command)
-        && !(STRINGS_MODULE..STRINGS_MODULE + STRINGS_MODULE_COUNT).contains(&command.module())
-        && !sharing::shares_hash(command)
+    is_write(command) && !is_on_string(command) && !sharing::shares_hash(command)
+}
+
+#[inline]
+fn is_on_string(command: &Command<'_>) -> bool {
+    matches!(command.opcode(), Opcode::Extension(Module::Bitmaps | Module::HyperLogLogs, _))
 }
 
 /// Returns the length that `limits.value_max` must allow for a write to a bitmap or HyperLogLog.
 #[inline]
 pub(crate) fn stated_len(command: &Command<'_>) -> Option<usize> {
-    match command.is_extension().then(|| command.module().wrapping_sub(STRINGS_MODULE))? {
-        0 => bitmaps::stated_len(command),
+    match command.opcode() {
+        Opcode::Extension(Module::Bitmaps, _) => bitmaps::stated_len(command),
         // Any write may make it dense.
-        1 => is_write(command).then_some(hyperloglogs::DENSE_BYTES),
-        _ => None,
+        Opcode::Extension(Module::HyperLogLogs, _) => is_write(command).then_some(hyperloglogs::DENSE_BYTES),
+        Opcode::Basic(_) | Opcode::Extension(..) => None,
     }
 }
 
@@ -282,16 +275,10 @@ pub(in crate::machine) fn is_delivery(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| consumer_groups::DELIVERIES.contains(&spec.name))
 }
 
-/// Whether its entry states the most bytes that it may answer, from feature version 6.
+/// Whether its entry states the most bytes that it may answer.
 #[inline]
 pub(in crate::machine) fn takes_reply_limit(command: &Command<'_>) -> bool {
     spec_of(command).is_some_and(|spec| spec.takes_reply_limit)
-}
-
-/// Whether its `time` holds the reply limit below feature version 6.
-#[inline]
-pub(in crate::machine) fn takes_limit_in_time(command: &Command<'_>) -> bool {
-    spec_of(command).is_some_and(|spec| spec.pops && !spec.descriptor.needs_wall_clock)
 }
 
 /// Whether it is a quick read that depends on nothing but its key.
@@ -360,11 +347,6 @@ pub(in crate::machine) trait Steps {
     /// Whether there is memory to log a further write, and to build its value.
     fn affords(&self, _write_bytes: usize, _building_bytes: usize) -> bool {
         true
-    }
-
-    /// Whether the cluster knows the step that shares a value between keys.
-    fn shares_values(&self) -> bool {
-        false
     }
 
     /// Returns the Unix time that its writes get, if it has a clock.
@@ -457,7 +439,7 @@ impl Target<'_> {
     /// As [`Target::edit`], for a change that adds the command's arguments.
     fn grow<R>(&mut self, kind: Kind, edit: impl FnOnce(&mut OwnedCollection) -> Outcome<R>) -> Outcome<R> {
         let added = self.command.value.len();
-        let bytes_max = if is_unlimited(self.command) { usize::MAX } else { STRING_BYTES_MAX };
+        let bytes_max = if Rules::of(self.command).is_unlimited() { usize::MAX } else { STRING_BYTES_MAX };
         self.edit(kind, |collection| check_size(collection, added, bytes_max).and_then(|()| edit(collection)))
     }
 }

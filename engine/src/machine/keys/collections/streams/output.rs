@@ -8,27 +8,25 @@ use itertools::Itertools;
 
 use super::records::{self, Appender, Stream};
 use super::{Additions, KIND, StreamId, Threshold, check_room};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
-use crate::machine::command::{Command, HEAD_BYTES, items, push_item};
+use crate::machine::command::{Command, HEAD_BYTES, Module, items, push_item};
 use crate::machine::extension::{collection_marks, envelope};
 use crate::machine::keys::collections::args::Args;
 use crate::machine::keys::collections::text::Text;
-use crate::machine::keys::collections::{
-    check_size, collection_in, consumer_groups, id_of, is_identifying, is_unlimited, spec_of,
-};
+use crate::machine::keys::collections::{check_size, collection_in, consumer_groups, id_of, spec_of};
 use crate::machine::keys::history::SideEffect;
 use crate::machine::keys::kv::{Kv, OwnedCollection};
 use crate::machine::keys::precopy::push_item_with;
 use crate::machine::keys::strings::STRING_BYTES_MAX;
 use crate::machine::leases::lease::At;
+use crate::machine::legacy::Rules;
 
 const NAME: &str = "xadd";
-static XADD: LazyLock<[u8; 2]> = LazyLock::new(|| id_of(NAME).expect("a stream command").0);
+static XADD: LazyLock<(Module, u8)> = LazyLock::new(|| id_of(NAME).expect("a stream command").0);
 /// Leaves more ids than a machine can use.
 const ID_MAX: u64 = u64::MAX / 2;
 
-/// Encodes the *adds* to one stream: `XADD stream MAXLEN length_max id-0 fields`, with the marks of a feature version.
+/// Encodes the *adds* to one stream: `XADD stream MAXLEN length_max id-0 fields`, with their marks.
 pub(in crate::machine) struct Adds<'a> {
     /// One without a value.
     add: Command<'a>,
@@ -39,9 +37,9 @@ pub(in crate::machine) struct Adds<'a> {
 }
 
 impl<'a> Adds<'a> {
-    pub(in crate::machine) fn new(stream: &'a [u8], length_max: u64, last_id: u64, version: FeatureVersion) -> Self {
+    pub(in crate::machine) fn new(stream: &'a [u8], length_max: u64, last_id: u64) -> Self {
         let (mut add, mut limit) = (envelope(*XADD, stream, b""), Text::new());
-        add.number |= collection_marks(&add, version).unwrap_or(0);
+        add.number |= collection_marks(&add).unwrap_or(0);
         limit.push_number(length_max, 1);
         Self { add, length_max, limit, last_id }
     }
@@ -168,7 +166,7 @@ fn apply_run<'a>(
 /// Returns the length limit, the id and the fields of an add, unless its stream also has a size limit.
 fn split<'a>(add: &Command<'a>) -> Option<(usize, StreamId, Args<'a>)> {
     let mut args = Args::of(add);
-    args.next().filter(|word| *word == b"MAXLEN" && is_unlimited(add))?;
+    args.next().filter(|word| *word == b"MAXLEN" && Rules::of(add).is_unlimited())?;
     let length_max = usize::try_from(args.integer().ok()?).ok()?;
     let id = StreamId::parse(args.next()?).ok()?;
     Some((length_max, id, args))
@@ -188,7 +186,7 @@ fn apply(keys: &mut Kv, at: At, add: &Command<'_>) -> Option<()> {
             // The ids continue those of a deleted stream. So must the count, from which readers learn what they have missed.
             appender.counters.added = i64::try_from(id.halves()[0].saturating_sub(1)).unwrap_or(0);
             // Only ids that start anew make it another stream.
-            if id == StreamId::new(1, 0) && is_identifying(add) {
+            if id == StreamId::new(1, 0) && Rules::of(add).is_identifying() {
                 let origin = [at.id.epoch.0, at.id.index.0, at.time.0].map(u64::to_le_bytes);
                 records::identify(stream, add.key, origin.as_flattened());
             }
