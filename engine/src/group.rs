@@ -148,10 +148,10 @@ impl Shared {
         now.saturating_add(self.settings.request_timeout)
     }
 
-    /// Whether leaders may hold entries back. A follower of an older release could not report its subscribers.
+    /// Whether leaders may hold entries back.
     #[inline]
     pub(crate) fn has_lazy_followers(&self) -> bool {
-        self.fanout.is_enabled() && self.feature_version >= FeatureVersion::V4
+        self.fanout.is_enabled()
     }
 
     /// Returns the connected incarnation of `node`.

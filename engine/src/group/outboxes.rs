@@ -1,7 +1,7 @@
 //! Decides how the messages of applied entries leave an engine, and how long its replicas keep them.
 //!
-//! From feature version 5, a shard relays them from the leader's outbox to the nodes that have subscribers. Before that, and in an
-//! engine without such a shard, the leader *broadcasts* them as `Output::Publish`, at most once.
+//! A shard relays them from the leader's outbox to the nodes that have subscribers. In an engine without such a shard, the leader
+//! *broadcasts* them as `Output::Publish`, at most once.
 //!
 //! # Bounds
 //! The outboxes of a CPU hold a quarter as much as its logs, plus the last addition. The oldest messages of any group go first.
@@ -9,10 +9,9 @@
 use core::hash::{Hash, Hasher};
 use std::collections::VecDeque;
 
-use super::output::OutputQueue;
-use super::{Group, Role, Shared};
-use crate::base::feature::FeatureVersion;
+use super::{Group, Shared};
 use crate::base::ids::{GroupId, LogIndex};
+use crate::group::output::OutputQueue;
 use crate::machine::publication::Publication;
 use crate::storage::replica::{Outbox, Replica};
 
@@ -88,16 +87,15 @@ impl Outboxes {
 impl Shared {
     #[inline]
     pub(crate) fn relays_messages(&self) -> bool {
-        self.outboxes.bytes_max > 0 && self.feature_version >= FeatureVersion::V5
+        self.outboxes.bytes_max > 0
     }
 }
 
-/// How far a leader has broadcast messages.
+/// Which messages a leader broadcasts.
 #[derive(Debug)]
 pub(super) struct Broadcast {
     /// An earlier leader may have sent the messages through this entry.
     inherited_through: LogIndex,
-    through: Option<LogIndex>,
 }
 
 /// It has no effect on replication.
@@ -107,13 +105,11 @@ impl Hash for Broadcast {
 
 impl Broadcast {
     pub(super) fn after(inherited_through: LogIndex) -> Self {
-        Self { inherited_through, through: None }
+        Self { inherited_through }
     }
 
     /// Sends the messages of the applied entries, and discards them so that they are not relayed as well.
-    pub(super) fn advance(&mut self, replica: &mut Replica, outputs: &mut OutputQueue) {
-        // It applies in slices, and may begin to relay before it has reached its own entries.
-        self.through = Some(replica.applied.index.max(self.inherited_through));
+    pub(super) fn advance(&self, replica: &mut Replica, outputs: &mut OutputQueue) {
         let Some(outbox) = replica.effects.outbox_mut() else { return };
         for (channel, payload) in outbox.after(self.inherited_through).flat_map(Publication::messages) {
             outputs.publish(&[channel], payload);
@@ -130,7 +126,7 @@ pub(crate) struct Retained<'a> {
     pub(crate) lost_through: LogIndex,
     pub(crate) applied: LogIndex,
     pub(crate) seeded_at: Option<LogIndex>,
-    /// The last entry that it had applied or inherited before it began to relay, if it has led ever since.
+    /// Always `None`: an engine that relays has never broadcast.
     pub(crate) broadcast_through: Option<LogIndex>,
 }
 
@@ -142,25 +138,7 @@ impl<'a> Retained<'a> {
             lost_through: effects.outbox().lost_through().max(effects.unknown()),
             applied: applied.index,
             seeded_at: group.seeded_at(),
-            broadcast_through: if let Role::Leader(leader) = &group.role { leader.broadcast.through } else { None },
+            broadcast_through: None,
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::ids::Slot;
-    use crate::base::slots::SlotRange;
-    use crate::config::Config;
-
-    /// Otherwise a message of the old leader would be relayed again, if an upgrade is finalized between two slices.
-    #[test]
-    fn inherited_entries_count_as_broadcast_before_they_are_applied() {
-        let settings = Config::default().build().unwrap();
-        let mut replica = Replica::new(0, SlotRange { first: Slot(0), last: Slot(0) }, settings.application());
-        let mut broadcast = Broadcast::after(LogIndex(5));
-        broadcast.advance(&mut replica, &mut OutputQueue::default());
-        assert_eq!(broadcast.through, Some(LogIndex(5)));
     }
 }

@@ -1,10 +1,9 @@
 //! The engine's access to the [read-through](super::leader::read_through) of a group that it may lead.
 
-use super::leader::read_through::{EXPIRY_NEEDS_UPGRADE, Marks, Unpinning};
 use super::{Copies, Correction, Group, Load, Role, Shared};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
 use crate::base::time::Instant;
+use crate::group::leader::read_through::{Marks, Unpinning};
 use crate::machine::command::Command;
 use crate::machine::confirmed_mark::ConfirmedMark;
 use crate::machine::keys::stored::StoredValue;
@@ -58,8 +57,6 @@ impl Group {
         if let Role::Leader(leader) = &mut self.role
             && let Some(read_through) = leader.read_through.existing_mut()
         {
-            let is_early = ttl_ns.is_some() && shared.feature_version < FeatureVersion::V5;
-            let row = if is_early { Err(EXPIRY_NEEDS_UPGRADE.trim_start_matches("ERR ").to_owned()) } else { row };
             read_through.finish_load(&shared.settings, now, load, (row, ttl_ns));
         }
     }

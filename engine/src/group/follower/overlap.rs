@@ -10,7 +10,6 @@
 //! `docs/snapshots.md`, "Making room for a snapshot".
 
 use super::{Follower, Install};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
 use crate::base::scheduler::Budget;
 use crate::base::time::Instant;
@@ -139,7 +138,7 @@ impl Group {
             let is_learner = update.learners.contains(&me) && self.promise == active.epoch;
             return if is_learner { Step::Free } else { Step::Wait(None) };
         }
-        if shared.feature_version < FeatureVersion::V5 || active.members.len() <= active.write_quorum {
+        if active.members.len() <= active.write_quorum {
             return Step::Keep;
         }
         Step::Wait(pending.is_none().then_some(Ask::Promote { epoch: active.epoch, learner: me }))

@@ -7,11 +7,11 @@
 //! here hold stays below the [limits on memory](crate::group::memory) whatever comes together. How long a string becomes by an append of text
 //! depends on what comes before; that limit is put into the command, and decides when it is applied.
 
-use crate::base::feature::FeatureVersion;
 use crate::config::{ENTRY_OVERHEAD_BYTES, LARGE_KEPT_BYTES, Settings};
 use crate::group::changes::visit_changes;
 use crate::group::output::{Bottleneck, Refusal};
 use crate::group::waiting::{Limit, RETRY_AFTER};
+use crate::group::{Leading, Shared};
 use crate::machine::carried::Carried;
 use crate::machine::collections::{self, stated_len};
 use crate::machine::command::{Command, Op, items};
@@ -21,8 +21,6 @@ use crate::machine::growth::{growth_max, only_drains};
 use crate::machine::keys::strings::range_end;
 use crate::machine::versions::Kind;
 use crate::protocol::entry::{BODY_BYTES_MAX, LARGE_BODY_BYTES_MAX, LARGE_COPIES};
-
-use crate::group::{Leading, Shared};
 
 /// The longest command of a large entry, which leaves room for a serial.
 pub(super) const LARGE_COMMAND_BYTES_MAX: usize = LARGE_BODY_BYTES_MAX - ENTRY_OVERHEAD_BYTES;
@@ -158,7 +156,7 @@ impl Leading<'_> {
     fn check_large(&self, shared: &Shared, command: &Command<'_>, regular_max: usize) -> Result<(), Refusal> {
         let proposed = (command.op == Op::Propose).then(|| Command::decode(command.value).ok()).flatten();
         let write = proposed.unwrap_or(*command).executed();
-        let is_allowed = shared.feature_version >= FeatureVersion::V5 && may_be_large(&write);
+        let is_allowed = may_be_large(&write);
         // The settlement of a proposal must fit too, and may name a longer key.
         let large_max = LARGE_COMMAND_BYTES_MAX.saturating_sub(proposed.map_or(0, |_| shared.settings.key_bytes_max));
         let (len, max) = (command.encoded_len(), if is_allowed { large_max } else { regular_max });

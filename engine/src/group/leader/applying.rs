@@ -165,9 +165,6 @@ impl Leading<'_> {
         if let Some(expiry) = self.leader.expiry.existing_mut() {
             expiry.advance(self.replica.applied.index);
         }
-        if let Some(evaluations) = self.leader.evaluations.existing_mut() {
-            evaluations.publish(shared, self.replica.applied.index);
-        }
         if !shared.relays_messages() {
             self.leader.broadcast.advance(self.replica, &mut shared.outputs);
         } else if self.replica.effects.outbox().last() >= Some(first) {

@@ -12,7 +12,6 @@
 use core::time::Duration;
 
 use super::{NewEntry, Status};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::{Instant, nanos};
 use crate::control::record::News;
@@ -66,7 +65,7 @@ impl Leading<'_> {
         let clock = self.key_clock();
         let has_deadlines =
             || self.replica.state.keys_in_progress().next_deadline().or(self.leader.expiry.earliest()).is_some();
-        let is_needed = clock.is_set() || (has_deadlines() && shared.feature_version >= FeatureVersion::V3);
+        let is_needed = clock.is_set() || has_deadlines();
         if is_needed
             && !self.leader.is_closing
             && !self.leader.evaluations.is_suspended()
@@ -76,17 +75,17 @@ impl Leading<'_> {
         }
     }
 
-    /// Whether `write` may set a deadline while the key clock is not set, although the feature version allows it.
-    pub(super) fn lacks_key_clock(&self, shared: &Shared, slot: Slot, write: &Command<'_>) -> bool {
+    /// Whether `write` may set a deadline while the key clock is not set.
+    pub(super) fn lacks_key_clock(&self, slot: Slot, write: &Command<'_>) -> bool {
         let mut has_deadline = false;
-        if !self.key_clock().is_set() && shared.feature_version >= FeatureVersion::V3 {
+        if !self.key_clock().is_set() {
             let at = (slot, self.replica.time);
             self.replica.state.visit_deadlines(at, &write.executed(), |_, _| has_deadline = true);
         }
         has_deadline
     }
 
-    /// Logs the wall clock, unless the key clock is in step with it. Needs feature version 3.
+    /// Logs the wall clock, unless the key clock is in step with it.
     #[inline]
     pub(super) fn log_wall_clock(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
         let Some(wall_clock) = shared.wall_clock else { return Ok(()) };

@@ -11,7 +11,6 @@ use core::time::Duration;
 
 use super::evaluations::Step;
 use super::{Leader, NewEntry, Status};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
@@ -140,7 +139,7 @@ impl Leading<'_> {
         if !self.replica.state.has_events() && self.leader.emissions.slack.is_none() {
             return Ok(());
         }
-        if self.is_emitting_paused() || !self.has_unlogged_events(shared) {
+        if self.is_emitting_paused() || !self.has_unlogged_events() {
             self.leader.emissions.slack = None;
             return Ok(());
         }
@@ -154,7 +153,6 @@ impl Leading<'_> {
     }
 
     /// Emits the events that a request must follow, or returns what it has to wait for. `after` is that of the request.
-    /// `Wait(None)` is for feature version 5, which an earlier leader may have learned of first.
     #[inline]
     pub(super) fn await_events(
         &mut self,
@@ -183,10 +181,7 @@ impl Leading<'_> {
             return depends.then_some(wait);
         } else if deletes && self.has_unapplied_input(shared, self.replica.log.last(), Some(command.routing_key())) {
             return Some(wait);
-        } else if shared.feature_version < FeatureVersion::V5 {
-            let drops_events = deletes && state.module::<Instances>().pending_bytes(slot, command.routing_key()) > 0;
-            return (drops_events || state.misses_events(slot, command)).then_some(Step::Wait(None));
-        } else if !self.has_unlogged_events(shared) || !(deletes || state.misses_events(slot, command)) {
+        } else if !self.has_unlogged_events() || !(deletes || state.misses_events(slot, command)) {
             return None;
         } else if self.leader.evaluations.is_suspended() {
             return Some(wait);
@@ -252,7 +247,7 @@ impl Leading<'_> {
             Err(Obstacle::WrongType(_)) => self.check_room(shared, call).map(Admission::Block),
             Err(obstacle) => Ok(Admission::Reject(obstacle)),
         };
-        if matches!(admission, Ok(Admission::Run(..) | Admission::Reject(Obstacle::OldCluster)))
+        if matches!(admission, Ok(Admission::Run(..)))
             || !self.replica.state.is_spent(callee.slot, self.leader.log_time(now), call)
         {
             return admission;
@@ -274,7 +269,6 @@ impl Leading<'_> {
         let (slot, applied) = (callee.slot, self.replica.applied.index);
         let scope = scope_of(&self.replica.state, shared);
         let checked = streams.iter().try_for_each(|stream| match &stream.key {
-            _ if shared.feature_version < FeatureVersion::V5 => Err(Obstacle::OldCluster),
             stream if slot_of(stream) != slot => Err(Obstacle::OtherSlot(stream.clone())),
             stream if shared.read_through.has(stream) => Err(Obstacle::ReadThrough(stream.clone())),
             stream if self.leader.emissions.emitter.is_open(stream, applied) => {
@@ -333,10 +327,8 @@ impl Leading<'_> {
             || self.leader.evaluations.is_suspended()
     }
 
-    fn has_unlogged_events(&self, shared: &Shared) -> bool {
-        self.replica.state.has_events()
-            && self.leader.emissions.complete_at != self.replica.applied.index
-            && shared.feature_version >= FeatureVersion::V5
+    fn has_unlogged_events(&self) -> bool {
+        self.replica.state.has_events() && self.leader.emissions.complete_at != self.replica.applied.index
     }
 
     /// Whether an earlier leader may have answered a call whose events are not in their stream.

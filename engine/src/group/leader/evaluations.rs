@@ -34,7 +34,6 @@ use std::sync::Arc;
 
 use super::admission::{LARGE_COMMAND_BYTES_MAX, broken_limit, is_versioned_write};
 use super::read_through::loads_first;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::planted::{self, collections as bugs};
 use crate::base::scheduler::Budget;
@@ -52,13 +51,14 @@ use crate::machine::extension::revise_collections;
 use crate::machine::extension::transaction::{self, Verdict};
 use crate::storage::replica::{Awaited, WatchScan};
 use crate::util::lazy_box::Empty;
-pub(crate) use batch::Batch;
 use batch::Kept;
 use buffers::Buffers;
 use lanes::Lanes;
 use passing::{Order, PASSED_MAX, Passing};
 use suspension::Slicing;
 use unapplied::Unapplied;
+
+pub(crate) use batch::Batch;
 
 /// How long a transaction holds up later requests while the database decides on a write to a key that it watches.
 const DATABASE_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -104,11 +104,11 @@ impl core::fmt::Debug for SharedEvaluations {
 pub(in crate::group) struct Evaluations {
     queue: VecDeque<Queued>,
     lanes: Lanes,
-    /// Of the queue and the messages.
+    /// Of the queue.
     bytes: usize,
     /// Of the large requests since the queue was last empty. It may hold so much more, so that they crowd out no others.
     large_bytes: usize,
-    /// The entry that the first request waits for; `None` if it waits for the read lease, a reservation, memory or an upgrade.
+    /// The entry that the first request waits for; `None` if it waits for the read lease, a reservation or memory.
     awaited: Option<LogIndex>,
     /// Whether a transaction has waited for [`DATABASE_WAIT_MAX`] since the last settlement. No other holds up the queue then.
     is_database_stalled: bool,
@@ -117,8 +117,6 @@ pub(in crate::group) struct Evaluations {
     /// The arrival time of the request that has left the queue and is running.
     running_since: Option<Instant>,
     unapplied: Unapplied,
-    /// What is published when an entry is applied, below feature version 5: channels and messages as items.
-    messages: VecDeque<(LogIndex, Vec<u8>)>,
 }
 
 impl Empty for Evaluations {
@@ -132,7 +130,6 @@ impl Empty for Evaluations {
         is_passable: false,
         running_since: None,
         unapplied: Unapplied::EMPTY,
-        messages: VecDeque::new(),
     };
 }
 
@@ -262,16 +259,6 @@ impl Evaluations {
             self.lanes.remove(key);
         }
     }
-
-    /// Sends the messages of the entries through `applied`.
-    pub(super) fn publish(&mut self, shared: &mut Shared, applied: LogIndex) {
-        while let Some((_, messages)) = self.messages.pop_front_if(|(index, _)| *index <= applied) {
-            self.bytes -= messages.len();
-            for (channel, message) in itertools::Itertools::tuples(items(&messages)) {
-                shared.outputs.publish(&[channel], message);
-            }
-        }
-    }
 }
 
 impl Leading<'_> {
@@ -304,8 +291,7 @@ impl Leading<'_> {
             || (is_extension && request.level != Level::Decided && needs_draft());
         let lane = self.needs_lane(shared, now, request, classified, is_complex);
         let is_held_back = lane || self.is_held_back(shared, now, request, command);
-        let needs_keys =
-            (is_evaluated || loads_first(shared.feature_version, command)) && shared.read_through.concerns(command);
+        let needs_keys = (is_evaluated || loads_first(command)) && shared.read_through.concerns(command);
         let waits = is_evaluated
             || needs_keys
             || is_held_back
@@ -427,9 +413,7 @@ impl Leading<'_> {
     ) -> Result<Option<Step>, Refusal> {
         let (command, inner) = (request.command, request.inner());
         if let Some(step) = self.await_events(shared, now, (queued.slot, queued.after), command) {
-            // A timer can add events before the upgrade is finalized, so that wait must not hold up other requests.
-            let is_in_the_way = matches!(step, Step::Wait(None)) && self.leader.evaluations.len() > 0;
-            return if is_in_the_way { Err(OVERLOADED) } else { Ok(Some(step)) };
+            return Ok(Some(step));
         }
         let waited = now.since(queued.since);
         match self.replica.awaited_by_watches(&shared.pool, queued.slot, command, &mut queued.scan) {
@@ -681,8 +665,6 @@ impl Leading<'_> {
         let (settings, evaluations) = (&shared.settings, &shared.evaluations);
         let time = self.leader.log_time(now).after(self.unapplied_downtime_ns());
         let regular_max = settings.regular_bytes_max();
-        let entry_bytes_max =
-            if shared.feature_version >= FeatureVersion::V5 { LARGE_COMMAND_BYTES_MAX } else { regular_max };
         // The key, the id and the heads around them.
         let framing_bytes = command.routing_key().len() + 256;
         let (used, draining) = (shared.used_bytes + shared.reserved_bytes, self.draining_limit(shared));
@@ -690,7 +672,7 @@ impl Leading<'_> {
         let memory_limit = if is_give_back(command) { draining } else { self.memory_limit(shared) };
         let limits = Limits {
             time: evaluations.time,
-            entry_bytes: entry_bytes_max.saturating_sub(framing_bytes),
+            entry_bytes: LARGE_COMMAND_BYTES_MAX.saturating_sub(framing_bytes),
             reply_bytes: regular_max.saturating_sub(framing_bytes),
             growth_bytes: memory_limit.saturating_sub(used).max(self.obtainable_bytes(shared)),
             draining_bytes: draining.saturating_sub(used),
@@ -704,7 +686,7 @@ impl Leading<'_> {
             let is_limited = |_: &Refusal| !write.is_internal() || stated_len(write).is_some();
             let too_large = broken_limit(settings, write).filter(is_limited).map(|it| it.to_string());
             let guarded = || evaluations.guard.as_ref()?(write);
-            let refused = || shared.read_through.refusal(write, shared.feature_version).or_else(guarded);
+            let refused = || shared.read_through.refusal(write).or_else(guarded);
             too_large.or_else(|| refused().map(str::to_owned))
         };
         let declared = LazyCell::new(|| {
@@ -758,14 +740,10 @@ impl Leading<'_> {
             batch.evaluated = Some(evaluated);
             return Ok(Step::LogFull);
         }
-        let (evaluations, index) = (&mut *self.leader.evaluations, self.replica.log.last());
-        evaluations.unapplied.record_drafted(request.slot, index);
-        let is_logged = evaluated.logs_messages(shared.feature_version) && !planted::is(bugs::PUBLISHED_EARLY);
-        if !evaluated.messages.is_empty() && !is_logged {
-            evaluations.bytes += evaluated.messages.len();
-            evaluations.messages.push_back((index, core::mem::take(&mut evaluated.messages)));
-            if planted::is(bugs::PUBLISHED_EARLY) {
-                evaluations.publish(shared, index);
+        self.leader.evaluations.unapplied.record_drafted(request.slot, self.replica.log.last());
+        if planted::is(bugs::PUBLISHED_EARLY) {
+            for (channel, message) in itertools::Itertools::tuples(items(&evaluated.messages)) {
+                shared.outputs.publish(&[channel], message);
             }
         }
         shared.evaluations.buffers.recycle([bytes]);

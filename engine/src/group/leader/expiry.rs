@@ -14,7 +14,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{NewEntry, Status};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::{Instant, LogTime};
 use crate::group::output::{Bottleneck, Refusal};
@@ -168,9 +167,7 @@ impl Leading<'_> {
         (slot, mut bytes): End,
     ) -> Result<LogIndex, LogFull> {
         set_value_limit(&mut bytes, shared.settings.value_bytes_max);
-        if shared.feature_version >= FeatureVersion::V5 {
-            revise_collections(&mut bytes, shared.feature_version);
-        }
+        revise_collections(&mut bytes, shared.feature_version);
         mark_due(&mut bytes, shared.feature_version, shared.runs_chores);
         let command = Command::decode(&bytes).expect("encoded by the state");
         if Extension::of(&command).is_none_or(|extension| extension.commands().next().is_none()) {

@@ -3,7 +3,6 @@
 //! # Time and units
 //! The leader's monotonic clock.
 
-use crate::base::feature::FeatureVersion;
 use crate::base::time::Instant;
 use crate::config::LeaseLength;
 use crate::group::Shared;
@@ -41,7 +40,7 @@ impl LeaseDemand {
     /// Returns the length to ask for, unless reader leases need more.
     #[inline]
     pub(super) fn length(&self, shared: &Shared, now: Instant) -> LeaseLength {
-        if !is_adaptive(shared) || is_within(self.backup_at, REMEMBERED_NS, now) {
+        if !shared.settings.is_lease_adaptive() || is_within(self.backup_at, REMEMBERED_NS, now) {
             LeaseLength::FULL
         } else if self.has_read_within(REMEMBERED_NS, now) {
             length_for_reads(shared)
@@ -54,12 +53,11 @@ impl LeaseDemand {
 /// Returns the length that plain reads need. An echo that waits for a disk could outlast a short lease.
 #[inline]
 pub(in crate::group) fn length_for_reads(shared: &Shared) -> LeaseLength {
-    if is_adaptive(shared) && !shared.is_sync { shared.settings.short_lease() } else { LeaseLength::FULL }
-}
-
-#[inline]
-fn is_adaptive(shared: &Shared) -> bool {
-    shared.settings.is_lease_adaptive() && shared.feature_version >= FeatureVersion::V5
+    if shared.settings.is_lease_adaptive() && !shared.is_sync {
+        shared.settings.short_lease()
+    } else {
+        LeaseLength::FULL
+    }
 }
 
 #[inline]

@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use super::NewEntry;
 use super::emissions::{Admission, event_bytes};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
@@ -22,8 +21,8 @@ use crate::group::{Leading, Request, Shared, Submitted};
 use crate::machine::classified::Classified;
 use crate::machine::command::Command;
 use crate::machine::custom::{
-    BLOCKED, Call, Callee, INSTANCE_BYTES_MAX, Instances, OVERHEAD_BYTES, Obstacle, OutputStream, SnapshotPart,
-    TimerBacklog, Versioned,
+    BLOCKED, Call, Callee, INSTANCE_BYTES_MAX, Instances, OVERHEAD_BYTES, OutputStream, SnapshotPart, TimerBacklog,
+    Versioned,
 };
 use crate::storage::log::LogFull;
 
@@ -33,8 +32,6 @@ struct Declaration {
     streams: Option<Arc<[OutputStream]>>,
     /// In bytes, without the events.
     growth: usize,
-    /// Whether it has maps, which a node of an older release could not copy.
-    is_too_new: bool,
 }
 
 impl Declaration {
@@ -47,8 +44,7 @@ impl Declaration {
         let overhead = if callee.exists() { 0 } else { OVERHEAD_BYTES + callee.key.len() };
         // A panic happens again when the entry is applied, and is reported then.
         let growth = write.input.map_or(0, |input| machine.growth(version, input).unwrap_or(0) + overhead);
-        let is_too_new = shared.feature_version < FeatureVersion::V6 && machine.has_maps(version);
-        Ok(Self { version, streams, growth, is_too_new })
+        Ok(Self { version, streams, growth })
     }
 }
 
@@ -148,10 +144,7 @@ impl Leading<'_> {
     ) -> Result<Submitted, Refusal> {
         let (command, key) = (call.command, call.inner().routing_key());
         let callee = self.replica.state.module::<Instances>().callee(request.slot, key);
-        let Declaration { version, streams, growth: declared, is_too_new } = Declaration::of(shared, callee, &write)?;
-        if is_too_new {
-            return Ok(self.answer_obstacle(shared, request.token, &Obstacle::Maps));
-        }
+        let Declaration { version, streams, growth: declared } = Declaration::of(shared, callee, &write)?;
         let streams: &[_] = streams.as_deref().unwrap_or_default();
         let admission = if streams.is_empty() {
             Admission::Run(self.check_room_with(shared, command, declared)?, None)

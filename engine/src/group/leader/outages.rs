@@ -17,14 +17,13 @@
 //! The leader's monotonic clock.
 //!
 //! # Bounds
-//! Only groups with leases, waiting requests or held events take part, from feature version 6 on. An outage adds at most one tick
+//! Only groups with leases, waiting requests or held events take part. An outage adds at most one tick
 //! for each other entry or renewal, and one at its end.
 
 use core::time::Duration;
 
 use super::time_limits::TimeLimits;
 use super::{Leader, NewEntry};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, LogIndex, Slot};
 use crate::base::time::{Instant, LogTime, earlier, nanos};
 use crate::group::waiting::WaiterKey;
@@ -243,7 +242,7 @@ impl Leading<'_> {
     fn track_outages(&mut self, shared: &mut Shared, now: Instant) {
         let expected = self.leader.outages.tracking.as_ref().map_or(LogIndex(0), |tracking| tracking.expected);
         let is_needed = self.replica.applied.index < expected || self.replica.state.awaits_clients();
-        if !is_needed || shared.feature_version < FeatureVersion::V6 {
+        if !is_needed {
             self.leader.outages = Outages::NONE;
             return;
         }

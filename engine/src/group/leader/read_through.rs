@@ -43,30 +43,30 @@ use core::panic::AssertUnwindSafe;
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, LogIndex};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
 use crate::machine::command::{Change, Command, Flags, Op};
 use crate::machine::keys::kv::digest_of_key;
-use crate::machine::read_through::{self, LOAD_FAILED, NEEDS_UPGRADE, Need, visit_needs};
+use crate::machine::read_through::{self, LOAD_FAILED, Need, visit_needs};
 use crate::machine::state::State;
 use crate::util::flat::FlatSet;
 use crate::util::lazy_box::Empty;
 use copies::Check;
+use loads::Loads;
+use pins::Pins;
+use reads::Misses;
+use writes::Unapplied;
+
 pub(crate) use copies::Copies;
 pub(super) use corrections::Corrected;
 pub(crate) use corrections::Correction;
 pub(super) use entries::Append;
 pub(super) use facts::Facts;
-use loads::Loads;
 pub(in crate::group) use marks::Marks;
 pub(super) use pins::Pinning;
-use pins::Pins;
-use reads::Misses;
-pub(super) use reads::{Miss, NotParked, Rank, ReadDecision};
+pub(super) use reads::{Miss, Rank, ReadDecision};
 pub(in crate::group) use unpinning::Unpinning;
-use writes::Unapplied;
 pub(super) use writes::{QueuedRequest, WriteDecision, loads_first};
 
 const ASKS_MAX: usize = 4096;
@@ -75,8 +75,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 const NOT_LOADED: &str = "the key is not in memory, and was not loaded in time; see SINK STATUS";
 const READ_ONLY: &str = "ERR this key matches sink.read_only; change its row by SQL, and drop the copy with DEL";
-pub(in crate::group) const EXPIRY_NEEDS_UPGRADE: &str =
-    "ERR sink.expire_rows needs feature version 5; run `quorate upgrade finalize`";
 /// A nested flush could drop the request's own writes, and its later commands would take the dropped keys for absent.
 const NESTED_FLUSH: &str =
     "ERR with sink.read_through, a transaction or script cannot flush, so nothing was done; send FLUSHDB by itself";
@@ -236,7 +234,7 @@ impl SharedReadThrough {
     }
 
     /// Returns why a write may not run on its read-through keys. A flush that comes alone waits instead, and is not passed here.
-    pub(super) fn refusal(&self, write: &Command<'_>, version: FeatureVersion) -> Option<&'static str> {
+    pub(super) fn refusal(&self, write: &Command<'_>) -> Option<&'static str> {
         let mut refusal = None;
         if self.is_enabled() {
             write.executed().for_each_leaf(&mut |leaf| {
@@ -245,13 +243,7 @@ impl SharedReadThrough {
                 } else if self.writes_read_only(leaf) {
                     refusal = Some(READ_ONLY);
                 } else if refusal.is_none() && self.has_key(leaf, &|_| true) {
-                    refusal = if version < FeatureVersion::V4 {
-                        Some(NEEDS_UPGRADE)
-                    } else if version < FeatureVersion::V5 && self.has_key(leaf, &|key| self.expires_row(key)) {
-                        Some(EXPIRY_NEEDS_UPGRADE)
-                    } else {
-                        read_through::refusal(leaf)
-                    };
+                    refusal = read_through::refusal(leaf);
                 }
             });
         }
@@ -314,7 +306,7 @@ pub(in crate::group) struct ReadThrough {
     pins: Pins,
     /// Whether `pins` has those of earlier leaders.
     has_adopted_pins: bool,
-    /// Known once the pins are adopted. They are logged from feature version 5 on.
+    /// Known once the pins are adopted.
     marks: Marks,
     /// The entry that has logged the last mark.
     marked_at: LogIndex,

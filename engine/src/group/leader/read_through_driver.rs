@@ -6,10 +6,9 @@ use super::NewEntry;
 use super::applying::ANSWER_BYTES_PER_TURN;
 use super::evaluations::Step;
 use super::read_through::{
-    Append, Corrected, Correction, Facts, Miss, NotParked, Pinning, QueuedRequest, Rank, ReadDecision, ReadThrough,
+    Append, Corrected, Correction, Facts, Miss, Pinning, QueuedRequest, Rank, ReadDecision, ReadThrough,
     SharedReadThrough, Unpinning, WriteDecision, loads_first, not_loaded,
 };
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, LogTime};
@@ -46,7 +45,7 @@ impl Leading<'_> {
         (request, command): (&Request<'_>, &Command<'_>),
         (since, is_evaluated): (Instant, bool),
     ) -> Result<Option<Step>, Refusal> {
-        if !(is_evaluated || loads_first(shared.feature_version, command)) || !shared.read_through.concerns(command) {
+        if !(is_evaluated || loads_first(command)) || !shared.read_through.concerns(command) {
             return Ok(None);
         }
         let queued = QueuedRequest { slot: request.slot, command, since, is_evaluated };
@@ -81,7 +80,7 @@ impl Leading<'_> {
             && let Some(mut pass) = Pinning::of(&shared.read_through, command)
         {
             self.log_outage(shared, now)?;
-            if shared.read_through.has_expiring_rows() && shared.feature_version >= FeatureVersion::V5 {
+            if shared.read_through.has_expiring_rows() {
                 // Without the key clock, a row would lose a deadline for which the write states no Unix time.
                 self.log_wall_clock(shared, now)?;
             }
@@ -102,8 +101,7 @@ impl Leading<'_> {
         let room = shared.waiting.check(Limit::All);
         let Parts { own, cpu, facts, .. } = self.read_through(shared, now);
         match own.begin_miss(cpu, &facts, read, room) {
-            Err(NotParked::Error(text)) => self.answer_error(shared, token, text),
-            Err(NotParked::Refused(refusal)) => shared.outputs.reply(token, Ended::Refused(refusal)),
+            Err(refusal) => shared.outputs.reply(token, Ended::Refused(refusal)),
             Ok(()) => {
                 let (deadline, mut command) = (now.saturating_add(shared.settings.request_timeout), Vec::new());
                 read.encode_into(&mut command);
@@ -183,7 +181,6 @@ impl Leading<'_> {
         let leader = &mut *self.leader;
         let facts = Facts {
             now,
-            version: shared.feature_version,
             settings: &shared.settings,
             config: self.config,
             replica: self.replica,

@@ -6,15 +6,21 @@
 use core::ops::Range;
 use core::time::Duration;
 
-use crate::base::feature::FeatureVersion;
+use super::admission::broken_limit;
+use super::read_through::Rank;
+use super::wait_queues::gives_up_lease;
+use super::{Leader, NewEntry, Status};
 use crate::base::ids::{EntryId, LogIndex, ReplicaId, Slot};
 use crate::base::limits::MEMBERS_MAX;
 use crate::base::planted;
 use crate::base::time::{Instant, LogTime};
+use crate::group::cache::touched::Audience;
 use crate::group::output::{Ended, Refusal, Token};
+use crate::group::reads::caches;
 use crate::group::replication::founding::Verdict;
 use crate::group::replication::progress::Peer;
 use crate::group::waiting::{AckPlace, Cause, Kind, Limit, OVERLOADED, Reply, Waiter, WaitingRead};
+use crate::group::{Leading, Level, Request, Shared, Submitted};
 use crate::machine::answer::AnswerSink;
 use crate::machine::application::lane;
 use crate::machine::classified::{Classified, RequestKind, is_plain_write};
@@ -27,14 +33,6 @@ use crate::machine::proposed;
 use crate::storage::log::LogFull;
 use crate::storage::replica::{Replica, WatchScan};
 use crate::util::sync::pool::Pool;
-
-use super::admission::broken_limit;
-use super::read_through::Rank;
-use super::wait_queues::gives_up_lease;
-use super::{Leader, NewEntry, Status};
-use crate::group::cache::touched::Audience;
-use crate::group::reads::caches;
-use crate::group::{Leading, Level, Request, Shared, Submitted};
 
 /// Whether a request may wait in the [queue](super::evaluations), where it has no entry.
 #[derive(Clone, Copy)]
@@ -222,15 +220,8 @@ impl Leading<'_> {
             after = after.max(ended);
         }
         match classified.kind {
-            RequestKind::Watch
-                if shared.feature_version >= FeatureVersion::V5
-                    || planted::is(planted::common::FEATURE_GATE_DROPPED) =>
-            {
-                self.submit_watch(shared, now, &Request { after, ..*request }, command)
-            }
-            RequestKind::Read | RequestKind::Watch => {
-                self.submit_read(shared, now, &Request { after, ..*request }, command)
-            }
+            RequestKind::Watch => self.submit_watch(shared, now, &Request { after, ..*request }, command),
+            RequestKind::Read => self.submit_read(shared, now, &Request { after, ..*request }, command),
             RequestKind::Transaction | RequestKind::LoggedRead => {
                 self.submit_transaction(shared, now, request, command, scan)
             }
@@ -432,7 +423,7 @@ impl Leading<'_> {
         command: &Command<'_>,
     ) -> Result<Submitted, Refusal> {
         // The database gets the row before the key has its deadline. For read-through keys, `pin_keys` sets the clock.
-        if self.lacks_key_clock(shared, request.slot, command)
+        if self.lacks_key_clock(request.slot, command)
             && !shared.read_through.concerns(command)
             && self.log_wall_clock(shared, now).is_err()
         {

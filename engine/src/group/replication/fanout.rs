@@ -26,7 +26,7 @@ use crate::base::time::{Instant, earlier, nanos};
 use crate::config::Settings;
 use crate::protocol::topology::reply_delay;
 
-/// The time in a request for a reader lease with which a follower only reports that it has subscribers. Needs feature version 4.
+/// The time in a request for a reader lease with which a follower only reports that it has subscribers.
 pub(crate) const NO_LEASE: Instant = Instant(0);
 /// How long a node gets every append at once after it has asked for a read index or reported subscribers.
 pub(crate) const READING_FOR: Duration = Duration::from_secs(1);

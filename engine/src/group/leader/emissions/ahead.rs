@@ -3,13 +3,10 @@
 //! The call is committed, and every linearizable read already follows its events. Such a reader thus learns nothing that may be
 //! undone, provided that all replicas have the same events and every leader gives them the same ids. Where the leader cannot
 //! foresee the ids, the reader waits for the emit entry.
-//!
-//! It needs feature version 6, because an earlier release may let another instance take those ids.
 
 use std::collections::BTreeSet;
 
 use super::scope_of;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
@@ -154,11 +151,7 @@ impl Leading<'_> {
         let read = TailRead::of(command)?;
         let (state, slot) = (&self.replica.state, slot_of(read.key()));
         // Other nodes serve coherent reads too, and do not have the events yet.
-        if shared.feature_version < FeatureVersion::V6
-            || level == Level::Coherent
-            || self.is_emitting_paused()
-            || state.holds_writes(slot)
-        {
+        if level == Level::Coherent || self.is_emitting_paused() || state.holds_writes(slot) {
             return None;
         }
         let is_contested = |stream: &[u8]| self.leader.emissions.rivals.contest_stream(stream);

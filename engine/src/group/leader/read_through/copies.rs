@@ -11,7 +11,6 @@ use std::collections::{BTreeSet, VecDeque, btree_set};
 
 use super::entries::Effect;
 use super::{Append, Facts, ReadThrough, SharedReadThrough};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::scheduler::Budget;
 use crate::base::slots::slot_of;
@@ -139,7 +138,7 @@ impl ReadThrough {
         match self.pins.get(key) {
             None if self.is_unpinned_copy(cpu, facts, key) => Some(drop_copy(key)),
             None | Some(Pin::Missing) => None,
-            Some(pin) => Some(pin_stale(facts, key, pin)),
+            Some(pin) => Some(pin_stale(key, pin)),
         }
     }
 
@@ -158,11 +157,11 @@ impl ReadThrough {
         for key in &mut refused.keys {
             if let Some(pin) = self.pins.get(key)
                 && replica.state.pins().write_set(slot_of(key), key).is_some()
-                && facts.may_correct()
+                && facts.may_unpin()
             {
                 return Some(Append::of_key(pinning(key, Some(pin)), Effect::RemoveWriteSet));
             } else if self.is_unpinned_copy(cpu, facts, key) {
-                let may_pin = facts.may_correct() && !unapplied.may_change(slot_of(key), key);
+                let may_pin = facts.may_unpin() && !unapplied.may_change(slot_of(key), key);
                 return may_pin.then(|| Append::of_key(pinning(key, Some(Pin::Blind)), Effect::Pin(Pin::Blind)));
             }
         }
@@ -195,7 +194,7 @@ impl ReadThrough {
             });
             while let Some(key) = keys.pop_front() {
                 if self.is_unpinned_copy(cpu, facts, &key) || self.pins.is_written(&key) {
-                    if !facts.may_correct() {
+                    if !facts.may_unpin() {
                         return None;
                     } else if let Some(append) = self.invalidate(cpu, facts, &key) {
                         sweep.invalidated = Some(key);
@@ -224,8 +223,6 @@ pub(super) fn drop_copy(key: &[u8]) -> Append {
     Append::of_key(eviction::evict(key), Effect::DropCopy)
 }
 
-pub(super) fn pin_stale(facts: &Facts<'_>, key: &[u8], pin: Pin) -> Append {
-    let is_flag_logged = facts.version >= FeatureVersion::V5;
-    let entry = if is_flag_logged { pinning_stale(key, pin) } else { pinning(key, Some(pin)) };
-    Append::of_key(entry, Effect::PinStale(pin))
+pub(super) fn pin_stale(key: &[u8], pin: Pin) -> Append {
+    Append::of_key(pinning_stale(key, pin), Effect::PinStale(pin))
 }

@@ -1,8 +1,7 @@
 //! The entries with which a sink keeps I1 true although the database can lose commits.
 
 use super::entries::Effect;
-use super::{Append, Check, Facts, Marks, ReadThrough, SharedReadThrough};
-use crate::base::feature::FeatureVersion;
+use super::{Append, Check, Facts, ReadThrough, SharedReadThrough};
 use crate::base::ids::LogIndex;
 use crate::config::GroupConfig;
 use crate::machine::confirmed_mark::ConfirmedMark;
@@ -40,17 +39,16 @@ impl ReadThrough {
         facts: &Facts<'_>,
         correction: Correction<'_>,
     ) -> Corrected {
-        if !self.adopt_pins(cpu, facts) || !facts.may_correct() {
+        if !self.adopt_pins(cpu, facts) || !facts.may_unpin() {
             return Corrected::Later;
         }
         match correction {
-            Correction::Mark(through) if facts.version >= FeatureVersion::V5 => {
+            Correction::Mark(through) => {
                 let GroupConfig { group, slots, epoch, loss_gen, .. } = *facts.config;
                 let settings_digest = cpu.settings_digest;
                 let mark = ConfirmedMark { group, slots, epoch, loss_gen, settings_digest, through };
                 return Corrected::By(Append::of_mark(mark));
             }
-            Correction::Mark(through) => self.marks = Marks::new(through),
             Correction::Store(key, lost) => {
                 return Corrected::By(repin(facts, key, self.pins.get(key).unwrap_or(Pin::Blind), lost));
             }
@@ -70,7 +68,7 @@ impl ReadThrough {
 /// Pins a key whose write is already in the log. The sink stores the `lost` parts, or the whole value if the entry cannot
 /// list them.
 fn repin(facts: &Facts<'_>, key: &[u8], pin: Pin, lost: &WriteSet) -> Append {
-    let entry = (facts.version >= FeatureVersion::V5).then(|| repinning(key, pin, lost));
-    let entry = entry.filter(|entry| entry.command().value.len() <= facts.settings.value_bytes_max);
-    Append::of_key(entry.unwrap_or_else(|| pinning(key, Some(pin))), Effect::Pin(pin))
+    let entry = repinning(key, pin, lost);
+    let fits = entry.command().value.len() <= facts.settings.value_bytes_max;
+    Append::of_key(if fits { entry } else { pinning(key, Some(pin)) }, Effect::Pin(pin))
 }

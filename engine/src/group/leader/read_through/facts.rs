@@ -1,6 +1,5 @@
 //! What read-through needs to know about its leader.
 
-use crate::base::feature::FeatureVersion;
 use crate::base::time::Instant;
 use crate::config::{GroupConfig, Settings};
 use crate::storage::replica::Replica;
@@ -9,7 +8,6 @@ use crate::util::sync::pool::Pool;
 /// A read-only view of the group at the time of one decision.
 pub(in crate::group) struct Facts<'a> {
     pub(in crate::group) now: Instant,
-    pub(in crate::group) version: FeatureVersion,
     pub(in crate::group) settings: &'a Settings,
     pub(in crate::group) config: &'a GroupConfig,
     pub(in crate::group) replica: &'a Replica,
@@ -35,14 +33,10 @@ impl Facts<'_> {
         self.may_read && (!self.is_closing || self.has_queued) && !self.has_suspended_script
     }
 
-    /// Unpinning leaves half of the room for uncommitted entries to requests.
+    /// Whether the leader may unpin a key, or correct a copy for the sink. That leaves half of the room for uncommitted entries
+    /// to requests.
     pub(super) fn may_unpin(&self) -> bool {
         self.may_append() && self.uncommitted_bytes <= self.settings.uncommitted_bytes_max() / 2
-    }
-
-    /// Whether the leader may pin or drop a copy because of what the sink has found.
-    pub(super) fn may_correct(&self) -> bool {
-        self.version >= FeatureVersion::V4 && self.may_unpin()
     }
 
     /// Whether a wait for the database that began at `since` is over. The requests queued behind it still have time left.

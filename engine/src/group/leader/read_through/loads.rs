@@ -8,7 +8,6 @@ use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{Facts, Load, ReadThrough, SharedReadThrough};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
 use crate::base::planted;
 use crate::base::time::Instant;
@@ -144,7 +143,6 @@ impl ReadThrough {
         since: Instant,
     ) -> Option<String> {
         let may_load = self.adopt_pins(cpu, facts)
-            && facts.version >= FeatureVersion::V4
             && facts.replica.state.keys().item(key).is_none()
             && self.pins.get(key).is_none();
         let Loads { held, asked_count, .. } = &mut self.loads;

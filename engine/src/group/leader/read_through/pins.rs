@@ -7,13 +7,12 @@ use super::copies::is_storable;
 use super::entries::Effect;
 use super::unpinning::unpin_missing;
 use super::{Append, Facts, Marks, ReadThrough, SharedReadThrough};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
 use crate::base::planted;
 use crate::base::slots::slot_of;
 use crate::machine::command::{Change, Command, Op};
 use crate::machine::extension::transaction;
-use crate::machine::read_through::{Need, Pin, pinning, tracking, tracking_expiry};
+use crate::machine::read_through::{Need, Pin, tracking, tracking_expiry};
 use crate::machine::state::State;
 use crate::storage::replica::Replica;
 
@@ -219,17 +218,10 @@ impl ReadThrough {
                 (Need::Value, Some(Pin::Vacant)) if !self.may_have_created(facts.replica, key) => Pin::Vacant,
                 (Need::Value, _) | (Need::Nothing, Some(Pin::Missing | Pin::Known | Pin::Vacant)) => Pin::Known,
             };
-            let is_tracked = facts.version >= FeatureVersion::V5;
-            let (expires_row, applied) = (is_tracked && cpu.expires_row(key), facts.replica.state.pins());
+            let (expires_row, applied) = (cpu.expires_row(key), facts.replica.state.pins());
             let lacks_flag = expires_row && !applied.expires_row(slot_of(key), key);
-            if before != Some(pin) || lacks_flag || (is_tracked && self.needs_write_set(&facts.replica.state, key)) {
-                let entry = if expires_row {
-                    tracking_expiry(key, pin)
-                } else if is_tracked {
-                    tracking(key, pin)
-                } else {
-                    pinning(key, Some(pin))
-                };
+            if before != Some(pin) || lacks_flag || self.needs_write_set(&facts.replica.state, key) {
+                let entry = if expires_row { tracking_expiry(key, pin) } else { tracking(key, pin) };
                 return Some(Append::of_key(entry, Effect::Pin(pin)));
             }
             self.record_write(key, pin);

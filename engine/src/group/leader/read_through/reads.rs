@@ -8,13 +8,13 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::{Facts, NEEDS_UPGRADE, NOT_LOADED, ReadThrough, SharedReadThrough, load_failed};
-use crate::base::feature::FeatureVersion;
+use super::{Facts, NOT_LOADED, ReadThrough, SharedReadThrough, load_failed};
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, LogTime};
 use crate::group::output::Refusal;
 use crate::group::waiting::{OVERLOADED, WaiterKey};
+use crate::machine::answer::Answer;
 use crate::machine::command::Command;
 use crate::machine::watches;
 
@@ -48,13 +48,6 @@ pub(in crate::group) struct Miss {
     /// Decides which keys have expired.
     time: LogTime,
     bytes: usize,
-}
-
-/// Why a read may not wait. It has had no effect.
-#[derive(Debug, PartialEq, Eq)]
-pub(in crate::group) enum NotParked {
-    Error(&'static str),
-    Refused(Refusal),
 }
 
 /// How the wait of a read ends.
@@ -104,15 +97,13 @@ impl ReadThrough {
         facts: &Facts<'_>,
         read: &Command<'_>,
         room: Result<(), Refusal>,
-    ) -> Result<(), NotParked> {
+    ) -> Result<(), Refusal> {
         let is_full = self.misses.reads.len().max(self.loads.len()) >= MISSES_MAX
             || self.misses.bytes > facts.settings.uncommitted_bytes_max();
-        if facts.version < FeatureVersion::V4 {
-            return Err(NotParked::Error(NEEDS_UPGRADE));
-        } else if is_full {
-            return Err(NotParked::Refused(OVERLOADED));
+        if is_full {
+            return Err(OVERLOADED);
         }
-        room.map_err(NotParked::Refused)?;
+        room?;
         self.request_keys(cpu, facts, read);
         cpu.miss_count += u64::from(cpu.misses(&facts.replica.state, read));
         Ok(())

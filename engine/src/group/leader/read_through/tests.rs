@@ -40,7 +40,6 @@ impl World {
     fn facts(&self) -> Facts<'_> {
         let mut facts = Facts {
             now: self.now,
-            version: FeatureVersion::LATEST,
             settings: &self.settings,
             config: &self.config,
             replica: &self.replica,
@@ -208,9 +207,9 @@ fn checking(copies: Copies<'_>) -> Unpinning<'_> {
 #[test]
 fn an_evaluated_request_may_flush_only_without_read_through() {
     let (mut shared, flush) = (SharedReadThrough::default(), Database::default().flush());
-    assert_eq!(shared.refusal(&flush.command(), FeatureVersion::V4), None);
+    assert_eq!(shared.refusal(&flush.command()), None);
     shared.enable(Box::new(|key: &[u8]| key.starts_with(b"{db0}user:")));
-    assert_eq!(shared.refusal(&flush.command(), FeatureVersion::V4), Some(NESTED_FLUSH));
+    assert_eq!(shared.refusal(&flush.command()), Some(NESTED_FLUSH));
 }
 
 #[test]
@@ -244,7 +243,7 @@ fn only_an_ordered_read_waits_for_an_earlier_miss_of_its_slot() {
 fn a_refused_read_starts_no_load() {
     let mut it = Fixture::with_keys(&[]);
     let parked = it.own.begin_miss(&mut it.cpu, &it.world.facts(), &get(A), Err(OVERLOADED));
-    assert_eq!(parked, Err(NotParked::Refused(OVERLOADED)));
+    assert_eq!(parked, Err(OVERLOADED));
     assert_eq!((it.cpu.next_load(), it.cpu.take_miss_count()), (None, 0));
 }
 

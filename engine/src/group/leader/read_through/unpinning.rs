@@ -102,7 +102,7 @@ impl ReadThrough {
             if self.pins.is_stale(key) && cpu.has(key) && is_storable(&facts.replica.state, key) {
                 // The flag outlasts the copy, so a failover between these entries is harmless. The pin becomes blind first,
                 // or the absent key would count as deleted.
-                review.decided.push_back(pin_stale(facts, key, Pin::Blind));
+                review.decided.push_back(pin_stale(key, Pin::Blind));
                 review.decided.push_back(drop_copy(key));
             }
             review.decided.push_back(Append::of_key(pinning(key, None), Effect::UnpinStored));

@@ -9,16 +9,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::unpinning::unpin_missing;
-use super::{Append, Facts, NEEDS_UPGRADE, NOT_LOADED, ReadThrough, SharedReadThrough, load_failed};
-use crate::base::feature::FeatureVersion;
+use super::{Append, Facts, NOT_LOADED, ReadThrough, SharedReadThrough, load_failed};
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::Instant;
 use crate::machine::command::{Change, Command, changes_of};
-use crate::machine::database;
 use crate::machine::extension::Extension;
 use crate::machine::keys::kv::digest_of_key;
 use crate::machine::read_through::{Need, Pin, is_flush};
-use crate::machine::watches;
+use crate::machine::{database, watches};
 use crate::storage::replica::Replica;
 use crate::util::sync::pool::Pool;
 
@@ -65,8 +63,8 @@ impl Unapplied {
 }
 
 /// Whether a command is logged only once its keys are loaded. After a `WATCH`, a load is a change.
-pub(in crate::group) fn loads_first(version: FeatureVersion, command: &Command<'_>) -> bool {
-    command.op.is_write() || (watches::is_request(command) && version >= FeatureVersion::V5)
+pub(in crate::group) fn loads_first(command: &Command<'_>) -> bool {
+    command.op.is_write() || watches::is_request(command)
 }
 
 /// The first request of the queue.
@@ -273,11 +271,5 @@ fn refusal_of(cpu: &SharedReadThrough, facts: &Facts<'_>, request: QueuedRequest
     // Such a write would run later, when its key may be unknown and unpinned.
     let is_deferred = (!executed.is_leaf() && Extension::of(&executed).is_some_and(|extension| extension.defers()))
         || facts.replica.state.stages(request.slot, facts.replica.time, request.command);
-    if facts.version < FeatureVersion::V4 {
-        Some(NEEDS_UPGRADE)
-    } else if is_deferred {
-        Some(DEFERRED)
-    } else {
-        cpu.refusal(request.command, facts.version)
-    }
+    if is_deferred { Some(DEFERRED) } else { cpu.refusal(request.command) }
 }
