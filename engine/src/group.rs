@@ -68,9 +68,9 @@ pub(crate) use applying::{Allowance, Applying};
 pub(crate) use durability::saving::{Description, Marks, SavedGroup};
 pub(crate) use leader::downtime::WallClock;
 pub(crate) use leader::evaluations::{Batch, Guard, SharedEvaluations};
-pub(crate) use leader::lazy::Released;
 pub(crate) use leader::quorums::SharedQuorums;
 pub(crate) use leader::read_through::SharedReadThrough;
+pub(crate) use leader::replication::Released;
 pub(crate) use memory::MemoryLimits;
 pub(crate) use panics::Trigger;
 pub(crate) use reads::change_feed::{Scope, read_changes};
@@ -354,7 +354,8 @@ impl Group {
 
     pub(crate) fn on_peer_connected(&mut self, shared: &mut Shared, now: Instant, peer: ReplicaId) {
         if let Some(mut leading) = self.leading() {
-            leading.on_peer_connected(shared, now, peer);
+            leading.readers.resend_invalidations(peer.node);
+            leading.replicator().on_peer_connected(shared, now, peer);
         } else if let Role::Candidate(candidate) = &mut self.role {
             // It may be one that has not promised yet.
             candidate.ask_at = now;
@@ -366,7 +367,7 @@ impl Group {
             self.granted_until = Instant(0);
         }
         match &mut self.role {
-            Role::Leader(leader) => leader.on_peer_lost(node, incarnation),
+            Role::Leader(leader) => leader.replication.on_peer_lost(node, incarnation),
             // It may have waited for that one.
             Role::Candidate(candidate) => candidate.ask_at = Instant(0),
             Role::Follower(follower) => follower.on_peer_lost(ReplicaId { node, incarnation }),
@@ -376,7 +377,7 @@ impl Group {
     /// The connection to a node takes bytes again. What was sent last may have found no room.
     pub(crate) fn on_peer_ready(&mut self, shared: &Shared, node: NodeId) {
         if let Role::Leader(leader) = &mut self.role {
-            leader.on_peer_ready(&shared.settings, node);
+            leader.replication.on_peer_ready(&shared.settings, node);
             self.readers.resend_invalidations(node);
         }
     }
@@ -624,7 +625,7 @@ impl Group {
                     alarm,
                     self.readers
                         .next_end()
-                        .filter(|_| is_unannounced || leader.is_closing || leader.coherence.has_held()),
+                        .filter(|_| is_unannounced || leader.replication.is_closing() || leader.coherence.has_held()),
                 )
             }
             Role::Candidate(candidate) => Some(candidate.ask_at),
@@ -664,8 +665,8 @@ impl Group {
         }
         match &self.role {
             Role::Leader(leader) => {
-                leader.is_stuck(&self.config, &shared.settings, now)
-                    && !leader.awaits_long_turn(&self.config, &shared.links, now)
+                leader.replication.is_stuck(&self.config, &shared.settings, now)
+                    && !leader.replication.awaits_long_turn(&self.config, &shared.links, now)
             }
             // It takes over what it has led before.
             Role::Candidate(_) => false,
@@ -695,7 +696,7 @@ impl Group {
     /// Returns the epoch in which this replica leads and serves, if it does.
     pub(crate) fn serves(&self) -> Option<Epoch> {
         match &self.role {
-            Role::Leader(leader) => leader.is_serving(self.replica.commit).then_some(self.config.epoch),
+            Role::Leader(leader) => leader.replication.is_serving(self.replica.commit).then_some(self.config.epoch),
             Role::Candidate(_) | Role::Follower(_) => None,
         }
     }
@@ -707,14 +708,14 @@ impl Group {
     /// Probes the members if this group can probe `node`. Returns whether it can.
     pub(crate) fn probe_members(&mut self, node: NodeId) -> bool {
         match &mut self.role {
-            Role::Leader(leader) => leader.probe_members(node, self.replica.commit),
+            Role::Leader(leader) => leader.replication.probe_members(node, self.replica.commit),
             Role::Candidate(_) | Role::Follower(_) => false,
         }
     }
 
     /// Whether it leads, and a peer has not been told yet how far the log is committed.
     pub(crate) fn owes_notice(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.notice_due.is_some())
+        matches!(&self.role, Role::Leader(leader) if leader.replication.owes_notice())
     }
 
     /// Returns how many bytes are reserved for what was appended here and is not applied.

@@ -105,7 +105,7 @@ impl Group {
         let coherent = match &self.role {
             _ if !self.tells_agreed || self.is_retired() => applied,
             // Readers may still hold leases from the previous leader.
-            Role::Leader(leader) if !leader.is_serving(self.replica.commit) => LogIndex(0),
+            Role::Leader(leader) if !leader.replication.is_serving(self.replica.commit) => LogIndex(0),
             Role::Leader(_) if self.readers.is_empty() => applied,
             Role::Leader(leader) => leader.coherence.through(),
             Role::Follower(follower) => follower.reading().coherent(),
@@ -119,7 +119,7 @@ impl Group {
         let may_be_learner =
             self.update.get().map_or_else(|| self.has_core(), |update| update.learners.contains(&shared.me));
         let is_heard = match &self.role {
-            Role::Leader(leader) => leader.reachable(&shared.links) >= self.config.write_quorum,
+            Role::Leader(leader) => leader.replication.reachable(&shared.links) >= self.config.write_quorum,
             // It finds out.
             Role::Candidate(_) => true,
             Role::Follower(follower) => follower.installing().is_none(),
@@ -128,7 +128,7 @@ impl Group {
     }
 
     pub(crate) fn is_waiting_leader(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.waits_since().is_some())
+        matches!(&self.role, Role::Leader(leader) if leader.replication.waits_since().is_some())
     }
 
     /// Returns the id at the end of the change feed; `None` if this replica does not know it.
@@ -156,7 +156,11 @@ impl Group {
     /// Whether it leads, and this transfer is in progress.
     pub(crate) fn is_sending_snapshot(&self, stream: StreamId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        leader.peers.iter().any(|peer| matches!(&peer.progress, Progress::Snapshot(send) if send.stream == stream))
+        leader
+            .replication
+            .peers()
+            .iter()
+            .any(|peer| matches!(&peer.progress, Progress::Snapshot(send) if send.stream == stream))
     }
 
     pub(crate) fn key_count(&self) -> usize {

@@ -35,17 +35,16 @@
 //! The replica's monotonic clock. It notifies its leader again after
 //! [`Config::ask_again`](crate::config::Config::ask_again).
 
+use super::{Group, Role, Shared};
 use crate::base::ids::{LogIndex, ReplicaId};
 use crate::base::planted;
 use crate::base::time::Instant;
+use crate::group::leader::replication::OwnFault;
 use crate::group::output::{Event, Refusal, SmallMessage, Stuck};
-use crate::group::replication::progress::Progress;
 use crate::machine::keys::scrub::Scrubbed;
-use crate::protocol::comparison::{Right, Votes, Window};
-use crate::protocol::message::{Ack, Envelope};
+use crate::protocol::comparison::Window;
+use crate::protocol::message::Envelope;
 use crate::storage::log::LogFull;
-
-use super::{Group, Leading, Role, Shared};
 
 /// A replica that is out of service.
 #[derive(Debug, Hash)]
@@ -77,27 +76,6 @@ impl Diverged {
     pub(super) fn may_return(&self) -> bool {
         self.condition == Condition::Intact && self.stuck.is_none()
     }
-}
-
-/// What a leader has found out about its own state.
-#[derive(Clone, Copy, Debug, Hash)]
-pub(super) enum OwnFault {
-    /// More than half of the members have another one.
-    Outvoted(Window),
-    /// Its bytes are not what was written.
-    Damaged,
-}
-
-/// How the states of the members compare, as their leader knows.
-#[derive(Clone, Copy, Debug, Hash, Default)]
-pub(super) enum Dispute {
-    /// No unresolved difference.
-    #[default]
-    None,
-    /// States differ, and more votes are needed.
-    Open,
-    /// States differ, and no majority is possible.
-    Undecided,
 }
 
 impl Group {
@@ -185,7 +163,7 @@ impl Group {
     /// Does what a leader has found out about itself.
     pub(super) fn follow_own_fault(&mut self, shared: &mut Shared) {
         let Role::Leader(leader) = &mut self.role else { return };
-        match leader.own_fault.take().map(|fault| *fault) {
+        match leader.replication.take_own_fault() {
             None => {}
             Some(OwnFault::Outvoted(window)) => self.on_diverged(shared, window),
             Some(OwnFault::Damaged) => self.on_damaged(shared),
@@ -248,7 +226,7 @@ impl Group {
     pub(super) fn stuck(&self) -> Option<Stuck> {
         match (&self.diverged, &self.role) {
             (Some(diverged), _) => diverged.stuck,
-            (None, Role::Leader(leader)) => leader.stuck(),
+            (None, Role::Leader(leader)) => leader.replication.stuck(),
             (None, Role::Candidate(_) | Role::Follower(_)) => None,
         }
     }
@@ -266,123 +244,5 @@ impl Group {
         let Role::Follower(follower) = &self.role else { return None };
         let diverged = self.diverged.as_ref().filter(|diverged| diverged.stuck.is_none())?;
         follower.installing().is_none().then_some(diverged.report_at)
-    }
-}
-
-impl Leading<'_> {
-    /// Compares a peer's digest with the leader's. Returns whether its acknowledgement may count.
-    pub(super) fn compare(&mut self, shared: &mut Shared, position: usize, ack: &Ack) -> bool {
-        let reported = ack.state;
-        if self.leader.peers[position].compared.is_wrong {
-            self.review_wrong_peer(shared, position);
-        }
-        if let Some(own) = self.replica.notes.at(reported.applied) {
-            let change = reported.digest.wrapping_sub(own);
-            self.leader.peers[position].compared.note(reported.applied, change);
-            if change != 0 || !matches!(self.leader.dispute, Dispute::None) {
-                self.judge_states(shared);
-            }
-        }
-        if let Dispute::Open = self.leader.dispute
-            && reported.applied < self.replica.applied.index
-            && self.replica.applied.index == self.replica.log.last()
-        {
-            // It did not know yet how far the log is committed. Once it does, and has applied that, it tells the last index.
-            self.leader.wants_lease = true;
-        }
-        !self.leader.peers[position].compared.is_wrong && self.leader.own_fault.is_none()
-    }
-
-    /// Handles an acknowledgement from a peer that counts as wrong.
-    #[cold]
-    fn review_wrong_peer(&mut self, shared: &mut Shared, position: usize) {
-        let compared = &mut self.leader.peers[position].compared;
-        if compared.differs() {
-            // The notification was lost, or crossed this acknowledgement.
-            self.notify_diverged_peer(shared, position);
-        } else {
-            // Only the peer said so, and it may have restarted with an intact state, which a notification would mark as
-            // corrupt. If the acknowledgement is merely late, the peer repeats its report.
-            compared.is_wrong = false;
-        }
-    }
-
-    /// Decides by majority which replicas have diverged.
-    #[cold]
-    fn judge_states(&mut self, shared: &mut Shared) {
-        let peers = &self.leader.peers;
-        let differing = peers.iter().map(|peer| peer.compared).filter(|known| known.differs() && !known.is_wrong);
-        let Some(since) = differing.map(|known| known.at()).min() else {
-            self.leader.dispute = Dispute::None;
-            return;
-        };
-        let mut votes = Votes::of(self.config.members.len());
-        for peer in peers.iter().filter(|peer| peer.is_member && !peer.compared.is_wrong) {
-            if peer.is_voter_present() && peer.compared.at() >= since {
-                votes.add(peer.compared.change);
-            } else if self.config.is_assigned() || peer.present.is_some() {
-                // One that does not come back is replaced by the core, where there is one.
-                votes.add_later();
-            }
-        }
-        match votes.right() {
-            Right::By(0) => {
-                self.leader.dispute = Dispute::None;
-                for position in 0..self.leader.peers.len() {
-                    let compared = &mut self.leader.peers[position].compared;
-                    if compared.differs() && !core::mem::replace(&mut compared.is_wrong, true) {
-                        self.notify_diverged_peer(shared, position);
-                    }
-                }
-            }
-            Right::By(change) => {
-                let of_right = peers.iter().map(|peer| peer.compared).filter(|known| known.change == change);
-                let window = of_right.map(|known| known.window()).min().expect("more than half have it");
-                self.leader.own_fault = Some(Box::new(OwnFault::Outvoted(window)));
-            }
-            Right::Open => {
-                if let Dispute::None = self.leader.dispute {
-                    // Followers report digests only in response to appends.
-                    self.leader.wants_lease = true;
-                }
-                self.leader.dispute = Dispute::Open;
-            }
-            Right::NoMajority => {
-                if !matches!(self.leader.dispute, Dispute::Undecided) {
-                    let (group, why) = (self.config.group, Stuck::Undecided);
-                    shared.outputs.notify(Event::ManualInterventionRequired { group, why });
-                }
-                self.leader.dispute = Dispute::Undecided;
-            }
-        }
-    }
-
-    /// Re-evaluates a dispute after the peers have changed.
-    pub(super) fn judge_again(&mut self, shared: &mut Shared) {
-        if !matches!(self.leader.dispute, Dispute::None) {
-            self.judge_states(shared);
-        }
-    }
-
-    /// Tells a peer that it is wrong.
-    #[cold]
-    fn notify_diverged_peer(&self, shared: &mut Shared, position: usize) {
-        let peer = &self.leader.peers[position];
-        if let Some(to) = peer.replica() {
-            let message = SmallMessage::Diverged(peer.compared.window());
-            shared.outputs.small(to, self.config.group, self.epoch(), message);
-        }
-    }
-
-    /// A peer says that it is wrong: it gets a snapshot.
-    pub(super) fn handle_peer_diverged(&mut self, shared: &mut Shared, now: Instant, position: usize) {
-        let peer = &mut self.leader.peers[position];
-        peer.compared.is_wrong = true;
-        // During a snapshot this does not count as a response, so that a stalled transfer still times out.
-        if !matches!(peer.progress, Progress::Snapshot(_)) && shared.settings.repair {
-            peer.heard = now;
-            self.begin_snapshot(shared, position, now);
-        }
-        self.judge_again(shared);
     }
 }

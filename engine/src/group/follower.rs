@@ -20,6 +20,9 @@
 mod inbox;
 mod overlap;
 
+use super::replication::fanout::{NO_LEASE, READING_FOR};
+use super::replication::reading::Reading;
+use super::{Group, Role, Shared};
 use crate::base::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId};
 use crate::base::planted::{self, rule};
 use crate::base::time::Instant;
@@ -27,14 +30,12 @@ use crate::group::output::{Event, SmallMessage};
 use crate::machine::snapshot::Assembly;
 use crate::protocol::comparison::Notes;
 use crate::protocol::entry::StoredEntries;
-use crate::protocol::message::{Ack, Append, Chunk, ChunkAck, ChunkProgress, Envelope, Message, Mismatch, StreamId};
+use crate::protocol::message::{
+    Ack, Append, Chunk, ChunkAck, ChunkProgress, Envelope, Message, Mismatch, Renewals, StreamId,
+};
 use crate::storage::log::LogFull;
 use crate::storage::replica::{Extended, Replica};
 use crate::util::sync::pool::Pool;
-
-use super::replication::fanout::{NO_LEASE, READING_FOR};
-use super::replication::reading::Reading;
-use super::{Group, Role, Shared};
 use inbox::Inbox;
 use overlap::Overlap;
 
@@ -557,6 +558,27 @@ impl Group {
             Role::Follower(follower) => follower,
             Role::Leader(_) | Role::Candidate(_) => unreachable!("a replica that accepts a chunk follows its sender"),
         }
+    }
+
+    /// Records and acknowledges renewals from the leader.
+    pub(in crate::group) fn handle_renewals(
+        &mut self,
+        shared: &mut Shared,
+        from: ReplicaId,
+        epoch: Epoch,
+        heard: &Renewals<'_>,
+    ) {
+        if !self.follows(from, epoch) {
+            return;
+        }
+        let Role::Follower(follower) = &mut self.role else { return };
+        let through = follower.record_renewal_range(heard.after, heard.through);
+        if through > 0 {
+            // A full set that arrives out of order must not replace newer renewals.
+            let is_all = heard.after == 0 && heard.through == through;
+            self.replica.state.renewals_mut().hear(heard.told, is_all);
+        }
+        shared.outputs.small(from, self.config.group, epoch, SmallMessage::Renewed { through });
     }
 }
 

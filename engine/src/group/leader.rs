@@ -2,7 +2,6 @@
 //!
 //! # Invariants
 //! - *Index order*: `applied <= commit <= last`.
-//! - *Voters only*: only acknowledgements of voters count.
 //! - *Leased reads*: a read is answered only if a read lease covers its arrival, by a leader whose own epoch is committed
 //!   (`commit >= view`).
 //! - *Single reply*: a waiter completes exactly once.
@@ -19,7 +18,6 @@ mod alarm;
 mod append;
 pub(super) mod applying;
 mod blocking;
-mod commit;
 pub(super) mod downtime;
 mod emissions;
 pub(super) mod evaluations;
@@ -27,73 +25,55 @@ mod eviction;
 pub(super) mod expiry;
 mod held_up;
 mod instance_repair;
-pub(super) mod lazy;
-pub(super) mod lease_demand;
 mod machines;
 mod outages;
 mod padding;
-pub(super) mod quorum_check;
 mod quorum_requests;
 pub(super) mod quorums;
-mod read_lease;
 pub(super) mod read_through;
 mod read_through_driver;
-pub(super) mod renewals;
+mod replicating;
+pub(super) mod replication;
 pub(super) mod requests;
-mod responses;
-pub(super) mod sending;
-mod steady;
 mod sweep;
 mod time_limits;
 pub(super) mod wait_queues;
 mod waiters;
 mod watches;
 
-use crate::base::ids::{Epoch, Incarnation, LogIndex, NodeId, ReplicaId};
-use crate::base::planted;
-use crate::base::time::{Instant, LogTime, nanos};
-use crate::config::{GroupConfig, Settings};
-use crate::group::output::{Event, Stuck};
-use crate::group::replication::founding::{Founding, Verdict, view_quorum};
-use crate::group::replication::links::Links;
-use crate::group::replication::notices::Urgency;
-use crate::group::replication::progress::Peer;
-use crate::group::waiting::{RETRY_AFTER, WaitingList, earliest};
-use crate::storage::log::LogFull;
-use crate::storage::replica::Replica;
-use crate::util::cold::ColdSort;
-use crate::util::lazy_box::LazyBox;
-
-use super::divergence::{Dispute, OwnFault};
 use super::outboxes::Broadcast;
 use super::reads::readers::Coherence;
-use super::takeover::change::LiveChange;
 use super::{Leading, Shared};
+use crate::base::ids::{Epoch, LogIndex, NodeId};
+use crate::base::time::{Instant, LogTime, nanos};
+use crate::config::{GroupConfig, Settings};
+use crate::group::output::Event;
+use crate::group::replication::founding::Founding;
+use crate::group::replication::notices::Urgency;
+use crate::group::waiting::{WaitingList, earliest};
+use crate::storage::log::LogFull;
+use crate::storage::replica::Replica;
+use crate::util::lazy_box::LazyBox;
+use append::Uncommitted;
 use emissions::Emissions;
 use evaluations::Evaluations;
 use expiry::Expiry;
 use held_up::HeldUp;
-use lazy::{Backlog, Turn};
-use lease_demand::LeaseDemand;
 use outages::Outages;
 use padding::Paddings;
-use quorum_check::QuorumCheck;
 use quorums::QuorumRequests;
-use read_lease::PlannedRenewal;
 use read_through::ReadThrough;
-use renewals::Spread;
+use replication::{LeaseUse, Replication, Replicator, Status, Turn};
 use sweep::Sweep;
 use wait_queues::WaitQueues;
 
 pub(super) use append::NewEntry;
-use append::Uncommitted;
 
 /// The state of a leader beside its replica. The fields that every write touches come first.
 #[derive(Debug, Hash)]
 #[repr(C, align(64))]
 pub(super) struct Leader {
-    pub(super) peers: Vec<Peer>,
-    pub(super) status: Status,
+    pub(super) replication: Replication,
     /// Set from the start of a long entry until the requests that have arrived since are submitted.
     held_up: Option<Box<HeldUp>>,
     pub(super) waiting: WaitingList,
@@ -104,12 +84,6 @@ pub(super) struct Leader {
     pub(super) uncommitted: Uncommitted,
     /// The coherent index, and the answers that wait for it.
     pub(super) coherence: Coherence,
-    /// A change to another configuration that this leader leads too.
-    pub(super) change: Option<Box<LiveChange>>,
-    /// Since when the leader has been waiting continuously for acknowledgements, a lease or a quorum.
-    waits_since: Option<Instant>,
-    /// Whether a write quorum answers.
-    pub(super) quorum_check: QuorumCheck,
     /// The leader's clock when it took over, plus the outages that it has skipped, and logged time then.
     pub(super) began: Option<(Instant, LogTime)>,
     /// The logged time of the last entry that it appended.
@@ -117,35 +91,8 @@ pub(super) struct Leader {
     pub(super) outages: Outages,
     pub(super) expiry: LazyBox<Expiry>,
     emissions: LazyBox<Emissions>,
-    /// A fault found in the leader's own state, for which it has yet to step down.
-    pub(super) own_fault: Option<Box<OwnFault>>,
-    /// How much of its own log counts toward a quorum. `None` until its epoch is on disk; it sends nothing until then.
-    pub(super) synced: Option<Synced>,
-    /// Whether the core wants to retire the group: see [`cutover`](super::takeover::cutover).
-    pub(super) is_closing: bool,
-    /// Whether members refuse this leader because they have promised a later epoch.
-    pub(super) is_refused: bool,
-    /// Whether the read lease is to be renewed at the end of the turn.
-    pub(super) wants_lease: bool,
-    /// How the states of the members compare.
-    pub(super) dispute: Dispute,
     /// Whether reads that could be answered were left for the next turn, which is to come at once.
     pub(super) has_ready_reads: bool,
-    /// When peers that do not know the commit index yet must be told.
-    pub(super) notice_due: Option<Instant>,
-    /// A renewal of the read lease that waits for those of other groups.
-    pub(super) renewal: PlannedRenewal,
-    pub(super) demand: LeaseDemand,
-    /// What waits for the batch of the lazy followers.
-    backlog: Backlog,
-    /// How far renewals of leases have spread.
-    pub(super) spread: Spread,
-    /// Replicas that become voters once they have caught up.
-    pub(super) learners: Vec<ReplicaId>,
-    /// When to repeat an unanswered request to the core.
-    pub(super) ask_at: Option<Instant>,
-    /// When to retry the bootstrap after the log was full.
-    found_at: Option<Instant>,
     /// The last expiry that it has appended. The sweep pauses until that entry is applied.
     pub(super) expiring: LogIndex,
     sweep: Sweep,
@@ -154,49 +101,16 @@ pub(super) struct Leader {
     pub(super) evicting: LogIndex,
     /// When the sweep resumes after the log was full.
     pub(super) expire_from: Instant,
-    /// See [`Leader::renew_again`].
-    renew_from: Instant,
     pub(super) read_through: LazyBox<ReadThrough>,
     pub(super) broadcast: Broadcast,
     pub(super) paddings: Paddings,
-}
-
-/// The last entry and the last renewal that a leader would still have after a power cut.
-#[derive(Clone, Copy, Debug, Default, Hash)]
-pub(super) struct Synced {
-    pub(super) last: LogIndex,
-    pub(super) renewals: u64,
-}
-
-impl Synced {
-    /// Unless the node waits for its disk, memory is enough.
-    pub(super) fn initial(is_sync: bool) -> Option<Self> {
-        let all = Self { last: LogIndex(u64::MAX), renewals: u64::MAX };
-        (!is_sync || planted::is(planted::durability::LEADER_NOT_SYNCED)).then_some(all)
-    }
-}
-
-/// A leader's stage on the way to serving.
-#[derive(Debug, Hash)]
-pub(super) enum Status {
-    /// Asking the members whether they follow an earlier incarnation of this node.
-    Founding(Founding),
-    /// Its first entry, at `view`, is not committed yet. Members may still turn to another incarnation.
-    Proposing { view: LogIndex, founding: Founding },
-    /// Its epoch is not active yet. W members must hold its first entry, at this index, and all read leases of earlier
-    /// leaders must have run out, or the previous leader, `awaited`, must have promised; then it asks for activation.
-    /// Nothing is committed or read before.
-    Adopted { view: LogIndex, wait_until: Instant, awaited: Option<ReplicaId> },
-    /// Its epoch is active. It commits, and reads, when its first entry is committed.
-    Serving { view: LogIndex },
 }
 
 impl Leader {
     /// Creates the leader of a static configuration, which bootstraps without a core.
     pub(super) fn new(config: &GroupConfig, me: NodeId) -> Self {
         let mut leader = Self::with_status(Status::Founding(Founding::default()), false);
-        let others = config.members.iter().map(|member| member.node).filter(|node| *node != me);
-        leader.peers = others.map(Peer::new).collect();
+        leader.replication.add_static_peers(config, me);
         leader
     }
 
@@ -204,8 +118,7 @@ impl Leader {
     pub(super) fn with_status(status: Status, is_sync: bool) -> Self {
         Self {
             broadcast: Broadcast::after(if let Status::Adopted { view, .. } = status { view } else { LogIndex(0) }),
-            peers: Vec::new(),
-            status,
+            replication: Replication::new(status, is_sync),
             held_up: None,
             waiting: WaitingList::default(),
             wait_queues: LazyBox::default(),
@@ -214,16 +127,7 @@ impl Leader {
             uncommitted: Uncommitted::default(),
             paddings: Paddings::default(),
             coherence: Coherence::default(),
-            spread: Spread::default(),
-            change: None,
-            is_closing: false,
-            learners: Vec::new(),
-            ask_at: None,
-            waits_since: None,
-            quorum_check: QuorumCheck::Passed,
-            is_refused: false,
             began: None,
-            found_at: None,
             stamped: LogTime(0),
             outages: Outages::NONE,
             expiring: LogIndex(0),
@@ -233,65 +137,8 @@ impl Leader {
             expiry: LazyBox::default(),
             emissions: LazyBox::default(),
             expire_from: Instant(0),
-            renew_from: Instant(0),
             read_through: LazyBox::default(),
-            notice_due: None,
-            renewal: PlannedRenewal::None,
-            demand: LeaseDemand::default(),
-            backlog: Backlog::default(),
-            wants_lease: false,
-            dispute: Dispute::None,
-            own_fault: None,
             has_ready_reads: false,
-            synced: Synced::initial(is_sync),
-        }
-    }
-
-    pub(super) fn on_peer_lost(&mut self, node: NodeId, incarnation: Incarnation) {
-        let Some(peer) = self.peers.iter_mut().find(|peer| peer.node == node) else { return };
-        if peer.present == Some(incarnation) {
-            peer.on_lost();
-            if let Some(founding) = self.founding() {
-                founding.forget(node);
-            }
-        }
-    }
-
-    /// Resends what backpressure may have dropped. Acknowledgements reveal lost entries, but not a lost commit index.
-    pub(super) fn on_peer_ready(&mut self, settings: &Settings, node: NodeId) {
-        // At a distance, not every response repeats a probe that found the connection busy.
-        self.wants_lease |= settings.has_distant_peer() && self.quorum_check != QuorumCheck::Passed;
-        if let Some(peer) = self.peers.iter_mut().find(|peer| peer.node == node) {
-            (peer.sent_commit, peer.sent_coherent) = (LogIndex(0), LogIndex(0));
-            peer.resend_renewals();
-        }
-    }
-
-    /// Returns the members' responses to the bootstrap, while that is in progress.
-    fn founding(&mut self) -> Option<&mut Founding> {
-        match &mut self.status {
-            Status::Founding(founding) | Status::Proposing { founding, .. } => Some(founding),
-            Status::Adopted { .. } | Status::Serving { .. } => None,
-        }
-    }
-
-    /// Returns whether the bootstrap allows this incarnation to serve.
-    #[inline]
-    pub(super) fn verdict(&self, links: &Links, config: &GroupConfig) -> Verdict {
-        let (count, write_quorum) = (config.members.len(), config.write_quorum);
-        match &self.status {
-            // An adopted leader accepts writes, which commit once its epoch is active.
-            Status::Adopted { .. } | Status::Serving { .. } => Verdict::Founded,
-            Status::Proposing { founding, .. } => {
-                let need = view_quorum(count, write_quorum);
-                let waiting = Verdict::Waiting { have: self.reachable(links), need };
-                founding.refusal(count - 1, need - 1).unwrap_or(waiting)
-            }
-            Status::Founding(founding) => match founding.verdict(count, write_quorum) {
-                // The log has no room for its first entry.
-                Verdict::Founded => Verdict::Waiting { have: self.reachable(links), need: write_quorum },
-                verdict @ (Verdict::Waiting { .. } | Verdict::Refused { .. }) => verdict,
-            },
         }
     }
 
@@ -300,24 +147,10 @@ impl Leader {
         self.uncommitted.reserved_bytes()
     }
 
-    /// Returns since when the leader has been waiting continuously.
-    pub(super) fn waits_since(&self) -> Option<Instant> {
-        self.waits_since
-    }
-
-    /// Returns why it serves nothing, although it leads.
-    pub(super) fn stuck(&self) -> Option<Stuck> {
-        matches!(self.dispute, Dispute::Undecided).then_some(Stuck::Undecided)
-    }
-
-    /// Whether its epoch is active, and its first entry committed.
-    pub(super) fn is_serving(&self, commit: LogIndex) -> bool {
-        matches!(self.status, Status::Serving { view } if commit >= view)
-    }
-
-    /// Whether it has appended the last entry of the group.
-    pub(super) fn is_closed(&self) -> bool {
-        self.is_closing && self.change.as_ref().is_some_and(|change| !change.is_superseded())
+    /// Whether a request waits for more followers than a commit does.
+    #[inline]
+    fn counts_all_followers(&self) -> bool {
+        self.waiting.has_acks() || self.quorums.len() > 0
     }
 
     /// Returns the logged time at `now`.
@@ -342,39 +175,6 @@ impl Leader {
         Some(Instant(began.0.saturating_add(time.0.saturating_sub(base.0))))
     }
 
-    /// Keeps one peer for every other member, proposed member and learner, connected or not.
-    pub(super) fn set_peers(
-        &mut self,
-        config: &GroupConfig,
-        learners: &[ReplicaId],
-        shared: &Shared,
-        last: LogIndex,
-        now: Instant,
-    ) {
-        self.learners = learners.to_vec();
-        let change = self.change.as_ref().map(|change| &change.config);
-        let members = config.members.iter().chain(change.iter().flat_map(|config| &config.members));
-        let nodes = members.map(|member| member.node).chain(learners.iter().map(|learner| learner.node));
-        let mut wanted: Vec<NodeId> = nodes.filter(|node| *node != shared.me.node).collect();
-        wanted.cold_sort();
-        wanted.dedup();
-        self.peers.retain(|peer| wanted.contains(&peer.node));
-        // The peers of a thousand groups then take half as many pages of memory.
-        self.peers.reserve_exact(wanted.len() - self.peers.len());
-        for node in wanted {
-            if self.peers.iter().all(|peer| peer.node != node) {
-                let mut peer = Peer::new(node);
-                if let Some(incarnation) = shared.connected(node) {
-                    peer.on_connected(incarnation, last, now);
-                }
-                self.peers.push(peer);
-            }
-        }
-        for peer in &mut self.peers {
-            peer.is_member = config.has_node(peer.node);
-        }
-    }
-
     /// See [`Group::next_alarm`](crate::group::Group::next_alarm).
     pub(super) fn next_alarm(
         &self,
@@ -388,18 +188,12 @@ impl Leader {
         }
         earliest([
             self.next_sweep(replica),
-            earliest(self.peers.iter().map(|peer| peer.answers_by(settings.probe_after))),
+            self.replication.next_alarm(config, replica, settings, set),
             self.waiting.next_deadline(),
-            self.found_at,
-            self.ask_at,
-            self.next_quorum_check(config, replica, settings, set),
             self.wait_queues.next_alarm(),
             self.emissions.next_alarm(),
-            self.spread.next_alarm(),
             self.read_through.next_alarm(),
             self.quorums.next_alarm(settings),
-            self.notice_due,
-            self.renewal.due(),
         ])
     }
 }
@@ -411,28 +205,17 @@ impl Leading<'_> {
     /// The log has no room for the first entry: an alarm tries again, when the caller can make some.
     #[cold]
     fn try_found(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        let Status::Founding(founding) = &mut self.leader.status else { return Ok(()) };
-        if founding.verdict(self.config.members.len(), self.config.write_quorum) != Verdict::Founded {
-            return Ok(());
-        }
-        let founding = core::mem::take(founding);
-        for peer in &mut self.leader.peers {
-            // A member that has not responded has acknowledged nothing, so its first incarnation becomes the voter.
-            if let Some(incarnation) = peer.present {
-                peer.count(incarnation);
-            }
-        }
+        let Some(founding) = self.leader.replication.take_founding(self.config) else { return Ok(()) };
         self.leader.began = Some((now, LogTime(0)));
         match self.append_view(shared, now) {
             Ok(view) => {
-                self.leader.status = Status::Proposing { view: view.index, founding };
+                self.leader.replication.on_founded(founding, view.index);
                 shared.outputs.notify(Event::Founded { group: self.config.group });
                 self.advance_commit(shared, now);
             }
             Err(full) => {
                 self.leader.began = None;
-                self.leader.status = Status::Founding(founding);
-                self.leader.found_at = Some(now.saturating_add(RETRY_AFTER));
+                self.leader.replication.retry_founding(founding, now);
                 return Err(full);
             }
         }
@@ -441,17 +224,30 @@ impl Leading<'_> {
 
     /// Returns the epoch of what it appends and sends: that of the change under way, if there is one.
     pub(super) fn epoch(&self) -> Epoch {
-        self.leader.change.as_ref().map_or(self.config.epoch, |change| change.config.epoch)
+        self.leader.replication.epoch(self.config)
+    }
+
+    #[inline(always)]
+    pub(super) fn replicator(&mut self) -> Replicator<'_> {
+        let Leader { replication, coherence, .. } = &mut *self.leader;
+        Replicator {
+            own: replication,
+            config: self.config,
+            replica: self.replica,
+            snapshot_count: self.snapshot_count,
+            readers: self.readers,
+            coherence,
+        }
     }
 
     /// Whether the coherent index is needed: by readers, or by change feeds.
     #[inline]
     fn has_readers(&self, shared: &Shared) -> bool {
-        !self.readers.is_empty() || self.leader.coherence.has_lease_requests() || shared.settings.tells_agreed
+        self.leader.coherence.lease_use(self.readers) == LeaseUse::Readers || shared.settings.tells_agreed
     }
 
     pub(super) fn end_turn(&mut self, shared: &mut Shared, now: Instant, position: usize) {
-        if let Status::Founding(_) = self.leader.status {
+        if let Status::Founding(_) = *self.leader.replication.status() {
             let _ = self.try_found(shared, now);
         }
         self.anchor_key_clock(shared, now);
@@ -459,7 +255,7 @@ impl Leading<'_> {
         if self.config.write_quorum == 1 {
             self.advance_commit(shared, now);
         }
-        self.note_echoes(now);
+        self.leader.replication.note_echoes(self.config, now);
         self.call_freed(shared, now);
         self.advance_lanes(shared, now);
         // If the log is full, the alarm makes room.
@@ -482,27 +278,32 @@ impl Leading<'_> {
         }
         self.end_read_through_turn(shared, now);
         let awaits_confirmation = self.advance_quorums(shared, now);
-        let wants_lease = core::mem::take(&mut self.leader.wants_lease);
-        self.leader.renewal.arm();
+        let wants_lease = self.leader.replication.begin_sending();
         let urgency = if shared.has_lazy_followers() {
-            self.send_lazily(shared, now, position, Turn { wants_lease, has_readers })
+            // Attached reads add nothing to an append.
+            let waiter_count = shared.waiting.active_count().saturating_sub(self.leader.waiting.attached().len());
+            let turn =
+                Turn { wants_lease, awaits_all: has_readers || self.leader.counts_all_followers(), waiter_count };
+            self.replicator().send_lazily(shared, now, position, turn)
         } else {
-            self.send_appends(shared, now, position, wants_lease).then_some(Urgency::Normal)
+            let mut replicator = self.replicator();
+            replicator.send_appends(shared, now, position, wants_lease);
+            replicator.has_uninformed_peer().then_some(Urgency::Normal)
         };
         if has_readers {
             self.notify_readers(shared, now);
         }
         if self.replica.state.renewals().last() > 0 {
-            self.spread_renewals(shared, now);
+            self.replicator().spread_renewals(shared, now);
+            self.confirm_renewals(shared);
         }
-        let due = self.leader.notice_due;
-        self.leader.notice_due = urgency.map(|urgency| due.unwrap_or_else(|| shared.notices.schedule(now, urgency)));
+        self.leader.replication.schedule_notice(shared, now, urgency);
         // A leader without a quorum has no waiters, as it refuses requests, but must still count as waiting.
         let is_waiting = self.replica.commit < self.replica.log.last()
             || self.leader.waiting.has_reads()
             || awaits_confirmation
             || self.leader.evaluations.len() > 0
             || self.check_quorum(shared).is_err();
-        self.leader.waits_since = self.leader.waits_since.or(Some(now)).filter(|_| is_waiting);
+        self.leader.replication.record_waiting(now, is_waiting);
     }
 }

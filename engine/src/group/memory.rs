@@ -146,7 +146,7 @@ impl Shared {
 impl Leading<'_> {
     /// Returns the limit for writes to this group.
     pub(super) fn memory_limit(&self, shared: &Shared) -> usize {
-        let peers = self.leader.peers.iter().filter(|_| !planted::is(planted::FULL_FOLLOWER_IGNORED));
+        let peers = self.leader.replication.peers().iter().filter(|_| !planted::is(planted::FULL_FOLLOWER_IGNORED));
         shared.memory.of(peers.filter(|peer| limits_writes(peer)).map(|peer| peer.node).chain([shared.me.node]))
     }
 
@@ -156,7 +156,7 @@ impl Leading<'_> {
         if shared.memory.by_node.values().next().is_none() {
             return usize::MAX;
         }
-        let nodes = self.leader.peers.iter().filter(|peer| limits_writes(peer)).map(|peer| peer.node);
+        let nodes = self.leader.replication.peers().iter().filter(|peer| limits_writes(peer)).map(|peer| peer.node);
         let reports = nodes.chain([shared.me.node]).filter_map(|node| shared.memory.by_node.get(&node));
         let limit = reports.map(|node| node.limit).fold(usize::MAX, usize::min);
         // A report grants half of what is free.
@@ -173,7 +173,7 @@ impl Leading<'_> {
     /// Returns the limit for requests that add data and only trim or delete, as a queue's producers do. They leave half of the
     /// overdraft to its consumers, and get little if a replica lacks resident memory.
     pub(super) fn trimming_limit(&self, shared: &Shared) -> usize {
-        let nodes = self.leader.peers.iter().filter(|peer| limits_writes(peer)).map(|peer| peer.node);
+        let nodes = self.leader.replication.peers().iter().filter(|peer| limits_writes(peer)).map(|peer| peer.node);
         let reports = nodes.chain([shared.me.node]).filter_map(|node| shared.memory.by_node.get(&node));
         reports
             .map(|node| node.trimming_limit)

@@ -29,7 +29,7 @@ impl Group {
     #[inline(always)]
     pub(crate) fn prefetch_peers(&self) {
         if let Role::Leader(leader) = &self.role {
-            touch_all(&*leader.peers);
+            touch_all(leader.replication.peers());
         }
     }
 

@@ -22,7 +22,7 @@ impl Group {
 
     pub(crate) fn confirmed_mark(&self, shared: &Shared) -> Option<LogIndex> {
         let Role::Leader(leader) = &self.role else { return None };
-        let logged = || leader.may_read(self.replica.commit).then(|| self.logged_marks(shared).own());
+        let logged = || leader.replication.may_read(self.replica.commit).then(|| self.logged_marks(shared).own());
         leader.read_through.marks().map(Marks::own).or_else(logged)
     }
 

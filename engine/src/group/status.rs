@@ -149,9 +149,9 @@ impl Group {
             Role::Follower(follower) if follower.installing().is_some() => return GroupState::Installing,
             Role::Follower(follower) => return GroupState::Following { leader: follower.leader() },
         };
-        let (have, need) = (leader.reachable(links), self.config.write_quorum);
-        match leader.verdict(links, &self.config) {
-            Verdict::Founded if !leader.may_read(self.replica.commit) => GroupState::TakingOver,
+        let (have, need) = (leader.replication.reachable(links), self.config.write_quorum);
+        match leader.replication.verdict(links, &self.config) {
+            Verdict::Founded if !leader.replication.may_read(self.replica.commit) => GroupState::TakingOver,
             Verdict::Founded if have >= need => GroupState::Serving,
             Verdict::Founded => GroupState::Waiting { have, need },
             Verdict::Waiting { have, need } => GroupState::Waiting { have, need },
@@ -172,10 +172,10 @@ impl Group {
         match &self.role {
             Role::Leader(leader) => {
                 let own = member(me.node, Some(me.incarnation), Standing::Leader, last);
-                let peers = leader.peers.iter().map(|peer| {
+                let peers = leader.replication.peers().iter().map(|peer| {
                     let standing = match &peer.progress {
                         // A leader appointed by the core has tried to reach every peer before it serves.
-                        Progress::Lost if peer.voter.is_none() && !leader.may_read(self.replica.commit) => {
+                        Progress::Lost if peer.voter.is_none() && !leader.replication.may_read(self.replica.commit) => {
                             Standing::Unknown
                         }
                         Progress::Lost => Standing::Lost,

@@ -67,14 +67,15 @@ impl Group {
         let leadership = (group, self.promise);
         let waited = cursor.and_then(|cursor| Waiting::since(cursor, leadership));
         let since = waited.unwrap_or(now);
-        let mut leading =
-            self.leading().filter(|it| it.leader.may_read(it.replica.commit)).ok_or(PageError::NotLeader)?;
+        let leading = self
+            .leading()
+            .filter(|it| it.leader.replication.may_read(it.replica.commit))
+            .ok_or(PageError::NotLeader)?;
         let (mut last, mut keys) = match cursor.filter(|_| waited.is_none()) {
             Some(cursor) => self.parse_cursor(shared, cursor).ok_or(PageError::Cursor)?,
             // A deposed leader would lack what has been acknowledged since.
-            None if since >= leading.leader.lease_end(leading.config, &shared.settings, now) => {
-                leading.leader.demand.record_backup(shared, now);
-                leading.ask(shared, now);
+            None if since >= leading.leader.replication.lease_end(leading.config, &shared.settings, now) => {
+                leading.leader.replication.request_lease_for_backup(shared, now);
                 // A retry might never find a lease that still holds, so an empty page keeps the time of this request.
                 let waits = 2 * shared.settings.round_trip() > shared.settings.read_lease
                     && now.since(since) < shared.settings.request_timeout

@@ -112,7 +112,8 @@ impl Group {
         match &self.role {
             Role::Leader(leader) => {
                 disk.is_stalled
-                    || (now < disk.resigns_until && leader.reachable(&shared.links) > self.config.write_quorum)
+                    || (now < disk.resigns_until
+                        && leader.replication.reachable(&shared.links) > self.config.write_quorum)
             }
             Role::Candidate(_) => disk.is_stalled,
             Role::Follower(_) => disk.is_unfit(),
@@ -126,13 +127,14 @@ impl Group {
 
     /// Whether it leads, and cannot commit an entry before its next sync.
     pub(crate) fn awaits_own_disk(&self, index: LogIndex) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.synced.is_some_and(|synced| synced.last < index))
+        matches!(&self.role, Role::Leader(leader) if leader.replication.synced().is_some_and(|synced| synced.last < index))
     }
 
     /// Whether it leads, and W other members have acknowledged an entry.
     pub(crate) fn is_held_by_followers(&self, index: LogIndex) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        leader.peers.iter().filter(|peer| peer.is_member && peer.voted >= index).count() >= self.config.write_quorum
+        leader.replication.peers().iter().filter(|peer| peer.is_member && peer.voted >= index).count()
+            >= self.config.write_quorum
     }
 }
 

@@ -6,8 +6,6 @@
 use core::ops::RangeInclusive;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::base::ids::{Epoch, GroupId, LogIndex, ReplicaId};
 use crate::base::planted::{self, resuming};
 use crate::base::scheduler::Budget;
@@ -17,7 +15,7 @@ use crate::config::GroupConfig;
 use crate::control::record::News;
 use crate::group::divergence::Condition;
 use crate::group::follower::Follower;
-use crate::group::leader::Synced;
+use crate::group::leader::replication::Synced;
 use crate::group::{Group, Role, Shared, Tenure};
 use crate::machine::custom::Instances;
 use crate::machine::snapshot::{Damaged, SnapshotSender};
@@ -27,6 +25,7 @@ use crate::storage::wal::record::{Beginning, Head};
 use crate::storage::wal::replay::Replayed;
 use crate::storage::wal::{Batch, Heir, WalError};
 use crate::util::sync::pool::Pool;
+use serde::{Deserialize, Serialize};
 
 /// Encoding so many bytes of small keys is one step of a budget.
 const BYTES_PER_STEP: usize = 128;

@@ -81,7 +81,7 @@ impl Group {
     pub(crate) fn advance_copies(&mut self, shared: &mut Shared, now: Instant) {
         let position = self.position;
         if let Some(mut leading) = self.leading() {
-            leading.advance_copies(shared, now, position);
+            leading.replicator().advance_copies(shared, now, position);
             self.follow_own_fault(shared);
         } else if self.install_next(shared, now) {
             self.claim_install(shared);

@@ -3,9 +3,8 @@
 //! # Time and units
 //! The leader's monotonic clock.
 
-use crate::base::ids::LogIndex;
 use crate::base::time::Instant;
-use crate::group::replication::progress::Progress;
+use crate::group::waiting::Cause;
 use crate::group::{Leading, Shared};
 use crate::storage::log::LogFull;
 
@@ -16,41 +15,17 @@ impl Leading<'_> {
     /// The log has no room for the group's first entry or the end of a key: the caller makes room and calls again, or leaves
     /// it for a moment.
     pub(in crate::group) fn on_alarm(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        self.renew_as_planned(shared, now);
-        if self.leader.found_at.take_if(|at| *at <= now).is_some() {
+        let lease_use = self.leader.coherence.lease_use(self.readers);
+        self.leader.replication.renew_as_planned(shared, self.config, lease_use, now);
+        if self.leader.replication.take_founding_retry(now) {
             self.try_found(shared, now)?;
         }
         self.time_out_waiters(shared, now);
-        self.retransmit_renewals(now);
-        self.listen(shared, now);
-        if self.leader.ask_at.take_if(|at| *at <= now).is_some() {
-            self.ask_core(shared, now);
+        self.leader.replication.retransmit_renewals(now);
+        if self.replicator().review_quorum(shared, now) {
+            self.fail_waiters(shared, Cause::Timeout(now), |rules| rules.ends_on_quorum_loss);
         }
-        if self.leader.notice_due.is_some_and(|due| due <= now) {
-            // The end of the turn sends the notice.
-            self.leader.notice_due = None;
-            if shared.has_lazy_followers() {
-                self.leader.backlog.request_notice();
-            } else {
-                self.leader.wants_lease = true;
-            }
-        }
-        let last = self.replica.log.last();
-        for peer in &mut self.leader.peers {
-            if peer.answers_by(shared.settings.probe_after).is_some_and(|due| due <= now) {
-                let is_queued = shared.settings.has_distant_peer()
-                    && matches!(peer.progress, Progress::Replicate { .. })
-                    && shared.links.is_behind(peer.node, peer.heard, now);
-                if is_queued {
-                    // Its node still answers earlier messages. Sending the window again would lengthen that queue.
-                    peer.heard = now;
-                    continue;
-                }
-                // An answered prefix stays answered; a snapshot under way is given up and begun again if need be.
-                let next = if peer.matched > LogIndex(0) { peer.matched.next() } else { last.next() };
-                peer.begin_probe(next, now);
-            }
-        }
+        self.replicator().retry_due(shared, now);
         let called = self.call_again(shared, now);
         let emitted = self.emit_due(shared, now);
         self.sweep_or_queue(shared, now)?;

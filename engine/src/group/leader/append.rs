@@ -140,7 +140,7 @@ impl Leading<'_> {
         {
             return Ok(view);
         }
-        let clock = self.resumed_key_clock(shared, now).filter(|_| self.leader.change.is_none());
+        let clock = self.resumed_key_clock(shared, now).filter(|_| self.leader.replication.change().is_none());
         let body = clock.map(|clock| clock.tick(self.key_clock())).unwrap_or_default();
         let view = NewEntry { kind: EntryKind::View, slot: self.config.slots.first, body: &[&body], growth: 0 };
         let id = self.append(shared, now, &view)?;

@@ -6,22 +6,22 @@
 //! # Time and units
 //! The read lease uses the leader's monotonic clock.
 
+use super::Leader;
+use super::read_through::Rank;
+use super::replication::Status;
 use crate::base::ids::LogIndex;
 use crate::base::planted::{self, coherence};
 use crate::base::time::Instant;
+use crate::group::output::OutputQueue;
+use crate::group::reads::readers::HeldAnswer;
+use crate::group::waiting::{SharedWaiting, WaitingList};
+use crate::group::{Allowance, Leading, Level, Shared};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::extension::transaction;
 use crate::machine::state::State;
 use crate::protocol::entry::Entry;
 use crate::storage::replica::{Stop, apply};
-
-use super::read_through::Rank;
-use super::{Leader, Status};
-use crate::group::output::OutputQueue;
-use crate::group::reads::readers::HeldAnswer;
-use crate::group::waiting::{SharedWaiting, WaitingList};
-use crate::group::{Allowance, Leading, Level, Shared};
 
 /// Bytes of answers after which the reads that waited together wait for the next turn.
 pub(in crate::group) const ANSWER_BYTES_PER_TURN: usize = 1 << 20;
@@ -39,7 +39,8 @@ impl Leading<'_> {
         allowance: Allowance,
     ) {
         // Reads must see all writes acknowledged by earlier leaders, which precede this epoch's first entry.
-        let is_first = matches!(self.leader.status, Status::Serving { view } if self.replica.applied.index < view);
+        let is_first =
+            matches!(*self.leader.replication.status(), Status::Serving { view } if self.replica.applied.index < view);
         if self.replica.state.is_mid_entry() && !self.apply(shared, now, self.replica.applied.index.next(), allowance) {
             return;
         }
@@ -179,12 +180,12 @@ impl Leading<'_> {
     pub(in crate::group) fn serve_reads(&mut self, shared: &mut Shared, now: Instant) {
         self.leader.has_ready_reads = false;
         if !self.leader.waiting.has_reads()
-            || !self.leader.may_read(self.replica.commit)
+            || !self.leader.replication.may_read(self.replica.commit)
             || self.replica.state.is_mid_entry()
         {
             return;
         }
-        let lease_end = self.leader.lease_end(self.config, &shared.settings, now);
+        let lease_end = self.leader.replication.lease_end(self.config, &shared.settings, now);
         let is_leased = now < lease_end || planted::is(planted::common::READ_WITHOUT_LEASE);
         let mut covered = if is_leased { Instant(u64::MAX) } else { lease_end };
         while let Some(read) = self.leader.waiting.reads().take_ready(self.replica.applied.index, covered) {
@@ -210,8 +211,7 @@ impl Leading<'_> {
             }
         }
         if !is_leased && self.leader.waiting.has_reads() {
-            self.leader.demand.record_read(shared, now);
-            self.ask(shared, now);
+            self.leader.replication.request_lease_for_read(shared, now);
         }
     }
 }

@@ -11,7 +11,8 @@
 
 use core::time::Duration;
 
-use super::{NewEntry, Status};
+use super::NewEntry;
+use super::replication::Status;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::{Instant, nanos};
 use crate::control::record::News;
@@ -67,9 +68,9 @@ impl Leading<'_> {
             || self.replica.state.keys_in_progress().next_deadline().or(self.leader.expiry.earliest()).is_some();
         let is_needed = clock.is_set() || has_deadlines();
         if is_needed
-            && !self.leader.is_closing
+            && !self.leader.replication.is_closing()
             && !self.leader.evaluations.is_suspended()
-            && !matches!(self.leader.status, Status::Founding(_))
+            && !matches!(*self.leader.replication.status(), Status::Founding(_))
         {
             let _ = self.log_wall_clock(shared, now);
         }

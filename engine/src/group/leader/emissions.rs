@@ -10,7 +10,8 @@ mod rivals;
 use core::time::Duration;
 
 use super::evaluations::Step;
-use super::{Leader, NewEntry, Status};
+use super::replication::Status;
+use super::{Leader, NewEntry};
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
@@ -176,7 +177,7 @@ impl Leading<'_> {
             || (starts_journal(command) && self.may_gain_streams())
         {
             return Some(wait);
-        } else if !self.leader.may_read(applied) {
+        } else if !self.leader.replication.may_read(applied) {
             let depends = deletes || (state.may_access(slot, command, &|_| true) && self.may_inherit_events(shared));
             return depends.then_some(wait);
         } else if deletes && self.has_unapplied_input(shared, self.replica.log.last(), Some(command.routing_key())) {
@@ -204,7 +205,7 @@ impl Leading<'_> {
     /// Whether an unapplied entry may give an instance a stream that the applied state does not show.
     fn may_gain_streams(&self) -> bool {
         let (emissions, applied) = (&*self.leader.emissions, self.replica.applied.index);
-        emissions.last_call.max(emissions.last_switch) > applied || !self.leader.may_read(applied)
+        emissions.last_call.max(emissions.last_switch) > applied || !self.leader.replication.may_read(applied)
     }
 
     /// Whether [`Leading::await_events`] has to decide on a plain write.
@@ -212,7 +213,7 @@ impl Leading<'_> {
     pub(super) fn may_follow_events(&self, shared: &Shared, slot: Slot, write: &Command<'_>) -> bool {
         self.replica.state.has_events()
             || (!shared.settings.machines().is_empty()
-                && (!self.leader.may_read(self.replica.applied.index) || self.follows_call(slot, write)))
+                && (!self.leader.replication.may_read(self.replica.applied.index) || self.follows_call(slot, write)))
     }
 
     /// Whether events for a key are pending, or may come from an unapplied call.
@@ -322,8 +323,8 @@ impl Leading<'_> {
     }
 
     fn is_emitting_paused(&self) -> bool {
-        !self.leader.may_read(self.replica.applied.index)
-            || self.leader.is_closing
+        !self.leader.replication.may_read(self.replica.applied.index)
+            || self.leader.replication.is_closing()
             || self.leader.evaluations.is_suspended()
     }
 
@@ -334,7 +335,9 @@ impl Leading<'_> {
     /// Whether an earlier leader may have answered a call whose events are not in their stream.
     #[cold]
     fn may_inherit_events(&mut self, shared: &Shared) -> bool {
-        let (Status::Adopted { view, .. } | Status::Serving { view }) = self.leader.status else { return false };
+        let (Status::Adopted { view, .. } | Status::Serving { view }) = *self.leader.replication.status() else {
+            return false;
+        };
         if self.replica.state.has_events() {
             return true;
         }

@@ -423,7 +423,7 @@ impl Leading<'_> {
                 if self.leader.evaluations.is_database_stalled && self.leader.evaluations.len() > 0 {
                     return Err(OVERLOADED);
                 }
-                self.keep_lease(shared, now);
+                self.leader.replication.keep_lease(shared, self.config, now);
                 Ok(Some(Step::Wait(None)))
             }
             None => {
@@ -526,7 +526,7 @@ impl Leading<'_> {
         let request = Request { token, group: self.config.group, slot, command: &waiter.command, level, after };
         let may_overtake = !queued.is_woken
             && !self.leader.evaluations.is_woken_next()
-            && !self.leader.is_closing
+            && !self.leader.replication.is_closing()
             && self.leader.wait_queues.reservations().concern(slot, &command);
         // A read needs the lease of the present.
         let at = if command.op.is_write() { self.call_time(now, since, slot, classified.inner()) } else { now };
@@ -634,8 +634,9 @@ impl Leading<'_> {
         batch: &mut Batch,
     ) -> Result<Option<Step>, Refusal> {
         let applied = self.replica.applied.index;
-        let is_early = planted::is(bugs::EVALUATED_BEFORE_VIEW) && !self.leader.may_read(self.replica.commit);
-        if !self.leader.may_read(self.replica.commit) {
+        let is_early =
+            planted::is(bugs::EVALUATED_BEFORE_VIEW) && !self.leader.replication.may_read(self.replica.commit);
+        if !self.leader.replication.may_read(self.replica.commit) {
             let step = Step::Wait(Some(applied.next()).filter(|next| *next <= self.replica.log.last()));
             return Ok((!is_early).then_some(step));
         } else if self.may_have_overdue(now) && self.end_overdue(shared, now, (request.slot, command))?.is_none() {
@@ -648,7 +649,7 @@ impl Leading<'_> {
         if last > applied && !is_drafted && !planted::is(bugs::SLOT_NOT_DRAINED) {
             return Ok(Some(Step::Wait(Some(last))));
         } else if is_read && !self.check_lease(shared, now, since) {
-            self.ask(shared, now);
+            self.leader.replication.ask(&shared.settings, now);
             return Ok(Some(Step::Wait(None)));
         }
         Ok(None)
@@ -730,7 +731,7 @@ impl Leading<'_> {
         shared: &mut Shared,
         now: Instant,
         (request, command): (&Request<'_>, &Command<'_>),
-        mut evaluated: Evaluated,
+        evaluated: Evaluated,
         batch: &mut Batch,
     ) -> Result<Step, Refusal> {
         let bytes = evaluated.encode(command, shared.feature_version, shared.evaluations.buffers.take());

@@ -65,11 +65,11 @@ impl Leading<'_> {
     /// An entry would make a suspended script start again. A closing group evicts only for the writes that it still holds.
     /// A request that has waited for the last batch runs before the next one, or its slot might never drain.
     fn may_evict(&self, shared: &Shared) -> bool {
-        self.leader.may_read(self.replica.commit)
+        self.leader.replication.may_read(self.replica.commit)
             && self.check_quorum(shared).is_ok()
             && !self.leader.evaluations.is_suspended()
             && !self.leader.evaluations.awaits_through(self.leader.evicting)
-            && (!self.leader.is_closing || self.leader.evaluations.len() > 0)
+            && (!self.leader.replication.is_closing() || self.leader.evaluations.len() > 0)
     }
 
     /// Returns the growth of a write that does not fit now, if eviction may make room for it.
@@ -143,7 +143,7 @@ impl Leading<'_> {
             && shared.used_bytes + shared.reserved_bytes + growth > self.memory_limit(shared);
         if must_wait {
             self.ask_for_room(shared, growth);
-            self.keep_lease(shared, now);
+            self.leader.replication.keep_lease(shared, self.config, now);
         }
         must_wait
     }
@@ -155,7 +155,7 @@ impl Leading<'_> {
             return false;
         };
         self.ask_for_room(shared, growth);
-        self.keep_lease(shared, now);
+        self.leader.replication.keep_lease(shared, self.config, now);
         true
     }
 }

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{NewEntry, Status};
+use super::NewEntry;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::{Instant, LogTime};
 use crate::group::output::{Bottleneck, Refusal};
@@ -212,7 +212,7 @@ impl Leading<'_> {
         }
         // Like the sweep, a leader ends no lease before its epoch is active. A machine's query only fires timers.
         let is_query = !command.op.is_write() && Call::arguments_of(&command).is_some();
-        if is_query || !matches!(self.leader.status, Status::Adopted { .. }) {
+        if is_query || !self.leader.replication.is_adopted() {
             // An outage delays no absolute timer.
             let time = if Call::arguments_of(&command).is_some() { time } else { self.leader.holder_time(now) };
             let at = SweepTime { time, lease_time: self.leader.lease_time(now) };

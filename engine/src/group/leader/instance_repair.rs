@@ -8,7 +8,7 @@ use super::NewEntry;
 use crate::base::ids::{LogIndex, NodeId, Slot};
 use crate::base::time::Instant;
 use crate::group::output::Refusal;
-use crate::group::replication::progress::{Peer, Progress};
+use crate::group::replication::progress::Progress;
 use crate::group::{Group, Leading, Request, Role, Shared, Submitted};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
@@ -30,40 +30,30 @@ impl Group {
     /// Whether this replica leads, and is sending `node` a snapshot.
     pub(crate) fn is_copying_to(&self, node: NodeId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        leader.peers.iter().any(|peer| peer.node == node && matches!(peer.progress, Progress::Snapshot(_)))
+        leader
+            .replication
+            .peers()
+            .iter()
+            .any(|peer| peer.node == node && matches!(peer.progress, Progress::Snapshot(_)))
     }
 
     /// Begins a snapshot for a member that can be spared. `false` has no effect.
     pub(crate) fn try_copy_to(&mut self, shared: &mut Shared, now: Instant, node: NodeId) -> bool {
-        let may_copy = self.may_copy_to(shared, node);
-        let Some(mut leading) = self.leading().filter(|it| may_copy && it.leader.change.is_none()) else {
-            return false;
-        };
-        let found = leading.leader.peers.iter().position(|peer| peer.node == node && is_acknowledging(shared, peer));
-        let Some(position) = found else { return false };
-        leading.leader.peers[position].is_lazy = false;
-        leading.begin_snapshot(shared, position, now);
-        true
+        self.may_copy_to(shared, node)
+            && self.leading().is_some_and(|mut it| it.replicator().try_copy_to(shared, now, node))
     }
 
     /// Returns to ordinary replication if the member can no longer be spared, or no instance is disputed. `false` has no effect.
     pub(crate) fn try_cancel_copy(&mut self, shared: &Shared, now: Instant, node: NodeId) -> bool {
         let must_cancel = !self.may_copy_to(shared, node) || self.instances().disputes().next().is_none();
-        let next = self.replica.log.last().next();
-        let Role::Leader(leader) = &mut self.role else { return false };
-        let Some(peer) = leader.peers.iter_mut().find(|peer| must_cancel && peer.node == node) else { return false };
-        // Behind the log, it would only need another snapshot.
-        let can_follow = peer.is_member && peer.matched >= self.replica.log.base().index;
-        if can_follow {
-            peer.begin_probe(next, now);
-        }
-        can_follow
+        must_cancel && self.leading().is_some_and(|mut it| it.replicator().try_cancel_copy(now, node))
     }
 
     fn may_copy_to(&self, shared: &Shared, node: NodeId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let others = leader.peers.iter().filter(|peer| peer.node != node && is_acknowledging(shared, peer));
-        others.count() + 1 >= self.config.write_quorum && !self.is_closing && !self.has_outvoted_instance(shared)
+        leader.replication.can_spare(&shared.links, &self.config, node)
+            && !self.is_closing
+            && !self.has_outvoted_instance(shared)
     }
 }
 
@@ -139,10 +129,4 @@ impl Leading<'_> {
         });
         may_load
     }
-}
-
-fn is_acknowledging(shared: &Shared, peer: &Peer) -> bool {
-    super::lazy::is_sound_voter(peer)
-        && matches!(peer.progress, Progress::Replicate { .. })
-        && !shared.links.is_silent(peer.node)
 }

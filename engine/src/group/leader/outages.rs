@@ -253,7 +253,7 @@ impl Leading<'_> {
             let is_stalled = waits_since.is_some_and(|since| since.saturating_add(counted) <= now)
                 || limit.is_some_and(|limit| limit <= self.leader.holder_time(now));
             // A tick would keep the group from draining, or make a script start again.
-            let may_append = !self.leader.is_closing && !self.leader.evaluations.is_suspended();
+            let may_append = !self.leader.replication.is_closing() && !self.leader.evaluations.is_suspended();
             if is_stalled || !may_append || self.log_outage(shared, now).is_err() {
                 return;
             }
@@ -283,9 +283,9 @@ impl Leading<'_> {
         let is_overloaded = leader.outages.tracking.as_ref().is_some_and(|tracking| now < tracking.refuses_until);
         let positions = [
             (commit < self.replica.log.last()).then_some(commit.0),
-            leader.spread.awaited_after(),
+            leader.replication.renewal_awaited_after(),
             leader.evaluations.blocked_since().map(|since| since.0),
-            (is_overloaded || leader.is_closing || leader.stuck().is_some()).then_some(0),
+            (is_overloaded || leader.replication.is_closing() || leader.replication.stuck().is_some()).then_some(0),
         ];
         leader.outages.record_progress(now, positions)
     }

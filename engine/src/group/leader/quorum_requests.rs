@@ -138,9 +138,11 @@ impl Leading<'_> {
         {
             self.end_quorum_wait(shared, key, decision);
         }
-        let confirmed = self.leader.confirmed(self.config, Instant(u64::MAX));
+        let confirmed = self.leader.replication.confirmed(self.config, Instant(u64::MAX));
         let reads = self.leader.quorums.reads_mut();
-        self.leader.wants_lease |= reads.try_begin_round(&shared.settings, now);
+        if reads.try_begin_round(&shared.settings, now) {
+            self.leader.replication.request_lease();
+        }
         reads.awaits_write_quorum(confirmed)
     }
 
@@ -148,35 +150,40 @@ impl Leading<'_> {
     fn time_round(&mut self, shared: &mut Shared, now: Instant) {
         let facts = RoundFacts {
             group: self.config.group,
-            peers: &self.leader.peers,
-            reachable: self.leader.reachable(&shared.links),
+            peers: self.leader.replication.peers(),
+            reachable: self.leader.replication.reachable(&shared.links),
             last: self.replica.log.last(),
-            is_serving: self.leader.is_serving(self.replica.commit),
-            wants_lease: self.leader.wants_lease,
+            is_serving: self.leader.replication.is_serving(self.replica.commit),
+            wants_lease: self.leader.replication.wants_lease(),
         };
         let has_begun = facts.advance(&mut shared.quorums.timer, now);
         // A round measures the members, not the wait for a batch.
-        self.leader.wants_lease |= has_begun && shared.has_lazy_followers();
+        if has_begun && shared.has_lazy_followers() {
+            self.leader.replication.request_lease();
+        }
     }
 
     fn quorum_reads(&mut self, shared: &Shared, now: Instant) -> (&mut Reads, ReadFacts<'_>) {
         let (config, leader) = (&*self.config, &mut *self.leader);
-        let change = leader.change.as_ref().filter(|change| change.is_asked());
+        let change = leader.replication.change().filter(|change| change.is_asked());
         let facts = ReadFacts {
             now,
             config,
-            peers: &leader.peers,
-            reachable: leader.reachable(&shared.links),
+            peers: leader.replication.peers(),
+            reachable: leader.replication.reachable(&shared.links),
             next_write_quorum: change.map(|change| change.config.write_quorum),
             trusts_lease: planted::is(planted::quorum::NO_LEASE)
-                && now < leader.lease_end(config, &shared.settings, now),
+                && now < leader.replication.lease_end(config, &shared.settings, now),
         };
         (leader.quorums.reads_mut(), facts)
     }
 
     fn quorum_writes<'a>(&'a mut self, shared: &'a Shared) -> (&'a mut Writes, WriteFacts<'a>) {
         let (me, policy) = (shared.me.node, shared.quorums.policy.as_ref());
-        (self.leader.quorums.writes_mut(), WriteFacts { me, config: self.config, peers: &self.leader.peers, policy })
+        (
+            self.leader.quorums.writes_mut(),
+            WriteFacts { me, config: self.config, peers: self.leader.replication.peers(), policy },
+        )
     }
 
     /// Answers a request whose quorum is invalid. It has had no effect.

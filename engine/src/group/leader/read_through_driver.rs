@@ -61,11 +61,11 @@ impl Leading<'_> {
                 Step::Done
             }
             WriteDecision::AwaitLoad => {
-                self.keep_lease(shared, now);
+                self.leader.replication.keep_lease(shared, self.config, now);
                 Step::AwaitLoad
             }
             WriteDecision::AwaitDatabase => {
-                self.keep_lease(shared, now);
+                self.leader.replication.keep_lease(shared, self.config, now);
                 Step::Wait(None)
             }
             WriteDecision::AwaitEntry(index) => Step::Wait(index),
@@ -186,8 +186,8 @@ impl Leading<'_> {
             replica: self.replica,
             pool: &shared.pool,
             uncommitted_bytes: leader.uncommitted.bytes,
-            may_read: leader.may_read(self.replica.commit),
-            is_closing: leader.is_closing,
+            may_read: leader.replication.may_read(self.replica.commit),
+            is_closing: leader.replication.is_closing(),
             has_queued: leader.evaluations.len() > 0,
             has_suspended_script: leader.evaluations.is_suspended(),
             may_make_room: shared.eviction.may_make_room(),

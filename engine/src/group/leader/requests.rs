@@ -8,8 +8,9 @@ use core::time::Duration;
 
 use super::admission::broken_limit;
 use super::read_through::Rank;
+use super::replication::Status;
 use super::wait_queues::gives_up_lease;
-use super::{Leader, NewEntry, Status};
+use super::{Leader, NewEntry};
 use crate::base::ids::{EntryId, LogIndex, ReplicaId, Slot};
 use crate::base::limits::MEMBERS_MAX;
 use crate::base::planted;
@@ -131,7 +132,7 @@ impl Leading<'_> {
     #[inline]
     pub(in crate::group) fn is_last_entry_current(&mut self, now: Instant, slot: Slot, read: &Command<'_>) -> bool {
         self.config.slots.contains(slot)
-            && !self.leader.is_closing
+            && !self.leader.replication.is_closing()
             && self.leader.evaluations.is_idle()
             && !self.replica.state.misses_events(slot, read)
             && !self.follows_call(slot, read)
@@ -146,7 +147,7 @@ impl Leading<'_> {
             return Err(Refusal::NotHere { group: self.config.group });
         }
         self.check_serving(shared)?;
-        if self.leader.is_closing {
+        if self.leader.replication.is_closing() {
             self.check_closing(shared, command)?;
         }
         let Some(refusal) = broken_limit(&shared.settings, command) else { return Ok(()) };
@@ -442,11 +443,11 @@ impl Leading<'_> {
 
     #[inline(always)]
     fn check_serving(&self, shared: &Shared) -> Result<(), Refusal> {
-        if matches!(self.leader.status, Status::Serving { .. }) {
+        if matches!(*self.leader.replication.status(), Status::Serving { .. }) {
             return Ok(());
         }
         let group = self.config.group;
-        match self.leader.verdict(&shared.links, self.config) {
+        match self.leader.replication.verdict(&shared.links, self.config) {
             Verdict::Founded => Ok(()),
             Verdict::Waiting { have, need } => Err(Refusal::NoQuorum { group, have, need }),
             Verdict::Refused { earlier, witnesses } => {
@@ -465,7 +466,7 @@ impl Leading<'_> {
     ) -> Result<Submitted, Refusal> {
         let is_leased = self.check_lease(shared, now, now);
         let after = request.after.min(self.replica.log.last());
-        let may_read = self.leader.may_read(self.replica.commit) && !self.replica.state.is_mid_entry();
+        let may_read = self.leader.replication.may_read(self.replica.commit) && !self.replica.state.is_mid_entry();
         let confirms_itself = || matches!(QuorumCommand::of(command), Some(QuorumCommand::Get { .. }));
         // It follows its connection's requests in flight, and those may miss.
         let follows_misses = request.after > after && shared.read_through.is_enabled();
@@ -580,7 +581,7 @@ impl Leading<'_> {
     /// Answers the requests that enough followers have answered.
     pub(in crate::group) fn complete_ack_waits(&mut self, shared: &mut Shared) {
         loop {
-            let Leader { waiting, peers, .. } = &mut *self.leader;
+            let (waiting, peers) = (&mut self.leader.waiting, self.leader.replication.peers());
             let Some((place, key)) = waiting.acks().take_acked(|index| holders(peers, index)) else { return };
             if let Some(waiter) = self.take_waiter(shared, key) {
                 self.answer_holders(shared, place, waiter.token);
@@ -603,7 +604,7 @@ impl Leading<'_> {
     }
 
     fn answer_holders(&self, shared: &mut Shared, place: AckPlace, token: Token) {
-        let count = holders(&self.leader.peers, place.index);
+        let count = holders(self.leader.replication.peers(), place.index);
         shared.outputs.done(token, |out| {
             AnswerSink::into(out).count(count);
             self.replica.applied

@@ -8,7 +8,7 @@
 //! # Time and units
 //! Keys, leases and pending requests expire by log time.
 
-use super::{Leader, Status};
+use super::Leader;
 use crate::base::time::{Instant, earlier};
 use crate::group::waiting::RETRY_AFTER;
 use crate::group::{Group, Leading, Role, Shared};
@@ -70,9 +70,9 @@ impl Leader {
         let at = earlier(due, self.next_tick(replica))?;
         let is_held = self.expiring > replica.applied.index
             || self.sweep == Sweep::Queued
-            || self.is_closing
+            || self.replication.is_closing()
             || replica.state.is_mid_entry()
-            || matches!(self.status, Status::Adopted { .. });
+            || self.replication.is_adopted();
         (!is_held).then(|| at.max(self.expire_from))
     }
 }
@@ -97,9 +97,9 @@ impl Leading<'_> {
     /// The log has no room for one of them.
     pub(super) fn end_due(&mut self, shared: &mut Shared, now: Instant, len_max: usize) -> Result<(), LogFull> {
         let time = self.leader.log_time(now);
-        if self.leader.is_closing
+        if self.leader.replication.is_closing()
             || self.replica.state.is_mid_entry()
-            || matches!(self.leader.status, Status::Adopted { .. })
+            || self.leader.replication.is_adopted()
         {
             return Ok(());
         }

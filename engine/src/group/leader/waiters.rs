@@ -92,7 +92,7 @@ impl Leading<'_> {
     fn on_failed(&mut self, shared: &mut Shared, key: WaiterKey, waiter: &Waiter, cause: Cause) -> Reply {
         match waiter.kind {
             Kind::Read => self.leader.waiting.reads().forget(key),
-            Kind::Renewal => self.leader.spread.forget(key),
+            Kind::Renewal => self.leader.replication.forget_renewal(key),
             Kind::Queued => self.leader.evaluations.forget(key, waiter),
             Kind::Held => self.leader.coherence.forget(key),
             Kind::Acks { need, index } => {
@@ -109,7 +109,8 @@ impl Leading<'_> {
     }
 
     fn timeout_refusal(&self, shared: &Shared, lack: Lack) -> Refusal {
-        let (group, have, need) = (self.config.group, self.leader.reachable(&shared.links), self.config.write_quorum);
+        let (group, have, need) =
+            (self.config.group, self.leader.replication.reachable(&shared.links), self.config.write_quorum);
         match lack {
             Lack::Lease => Refusal::NoLease { group, have, need },
             Lack::Capacity if have >= need => OVERLOADED,

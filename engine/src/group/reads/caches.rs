@@ -59,7 +59,7 @@ impl Leading<'_> {
     ) {
         let ((from, epoch), Seen { through, asked }) = (from, seen);
         // A replica is tracked by its log acknowledgements instead.
-        let is_peer = self.leader.peers.iter().any(|peer| peer.replica() == Some(from));
+        let is_peer = self.leader.replication.peers().iter().any(|peer| peer.replica() == Some(from));
         if epoch != self.epoch() || is_peer {
             return;
         }

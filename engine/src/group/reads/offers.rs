@@ -29,14 +29,13 @@ use crate::base::planted::{self, coherence};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
 use crate::config::LeaseLength;
+use crate::group::leader::replication::length_for_reads;
+use crate::group::{Group, Role, Shared};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Change, Command, Op, changes_of};
 use crate::machine::custom::may_add_events;
 use crate::util::flat::FlatSet;
 use crate::util::sync::lines::leased::{LINE_BYTES, LeasedReader, LeasedWriter};
-
-use crate::group::leader::lease_demand::length_for_reads;
-use crate::group::{Group, Role, Shared};
 
 /// The answers that one group has published to other threads.
 #[derive(Debug)]
@@ -143,9 +142,9 @@ impl Group {
         }
         let applied = self.replica.applied.index;
         let (coherent, end) = match &self.role {
-            Role::Leader(leader) if leader.may_read(self.replica.commit) => {
+            Role::Leader(leader) if leader.replication.may_read(self.replica.commit) => {
                 let coherent = if self.readers.is_empty() { applied } else { leader.coherence.through() };
-                (coherent, leader.lease_end(&self.config, &shared.settings, now))
+                (coherent, leader.replication.lease_end(&self.config, &shared.settings, now))
             }
             Role::Follower(follower) if self.knows_epoch() => {
                 (follower.reading().coherent().min(follower.matched()), follower.reading().until())

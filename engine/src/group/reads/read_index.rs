@@ -31,7 +31,7 @@ impl Group {
         let mut leading = self.leading()?;
         let (is_leased, commit) = (leading.check_lease(shared, now, now), leading.replica.commit);
         // Reads that were put off to the next turn came first.
-        let may_read = is_leased && leading.leader.may_read(commit) && !leading.leader.has_ready_reads;
+        let may_read = is_leased && leading.leader.replication.may_read(commit) && !leading.leader.has_ready_reads;
         // No single time suits the states before and after a tick that adds downtime.
         let may_read = may_read && leading.unapplied_downtime_ns() == 0;
         may_read.then(|| ReadIndex { epoch: leading.epoch(), commit, time: leading.leader.log_time(now) })
@@ -40,7 +40,7 @@ impl Group {
     /// Whether the end of the turn has a lease to renew, or a renewal to schedule.
     #[inline]
     pub(crate) fn wants_lease(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.wants_lease || leader.renewal.is_wanted())
+        matches!(&self.role, Role::Leader(leader) if leader.replication.wants_lease() || leader.replication.has_unarmed_renewal())
     }
 
     /// Applies the log through a read index as far as the turn allows, if this follower shares that much with the leader. Returns

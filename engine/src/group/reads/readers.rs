@@ -30,19 +30,19 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
+use super::caches::Cached;
 use crate::base::ids::{EntryId, LogIndex, NodeId, ReplicaId};
 use crate::base::planted::{self, coherence};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, nanos};
+use crate::group::leader::Leader;
+use crate::group::leader::replication::LeaseUse;
 use crate::group::output::{Ended, SmallMessage, Token};
+use crate::group::waiting::{Kind, Limit, OVERLOADED, Waiter, WaiterKey, remove_first};
+use crate::group::{Leading, Shared};
 use crate::machine::command::Command;
 use crate::protocol::message::{Coherent, ReaderLease};
 use crate::util::lazy_box::LazyBox;
-
-use super::caches::Cached;
-use crate::group::leader::Leader;
-use crate::group::waiting::{Kind, Limit, OVERLOADED, Waiter, WaiterKey, remove_first};
-use crate::group::{Leading, Shared};
 
 /// The reader leases that a replica has granted, as the leader of whichever epochs.
 #[derive(Debug, Default, Hash)]
@@ -201,12 +201,18 @@ impl Coherence {
     }
 
     /// Marks entries as coherent even if readers lack them.
-    #[cfg(feature = "planted")]
+
     pub(in crate::group) fn claim(&mut self, through: LogIndex) {
         self.through = through;
     }
 
-    pub(in crate::group) fn has_lease_requests(&self) -> bool {
+    /// Returns what rests on the leader's read lease.
+    #[inline]
+    pub(in crate::group) fn lease_use(&self, readers: &Readers) -> LeaseUse {
+        if readers.is_empty() && !self.has_lease_requests() { LeaseUse::OwnReads } else { LeaseUse::Readers }
+    }
+
+    fn has_lease_requests(&self) -> bool {
         !self.lease_requests.is_empty()
     }
 
@@ -241,7 +247,7 @@ impl Leading<'_> {
     #[cold]
     pub(in crate::group) fn advance_coherent(&mut self, shared: &mut Shared, now: Instant) {
         let commit = self.replica.commit;
-        if !self.leader.is_serving(commit) {
+        if !self.leader.replication.is_serving(commit) {
             return;
         }
         if self.readers.is_empty() {
@@ -251,12 +257,12 @@ impl Leading<'_> {
                 if planted::is(coherence::TO_THE_END) { shared.settings.read_lease * 2 / 5 } else { Duration::ZERO };
             self.readers.drop_ended(now.saturating_add(early));
             if planted::is(coherence::KEPT) {
-                self.readers
-                    .0
-                    .retain(|reader| self.leader.peers.iter().any(|peer| peer.replica() == Some(reader.replica)));
+                self.readers.0.retain(|reader| {
+                    self.leader.replication.peers().iter().any(|peer| peer.replica() == Some(reader.replica))
+                });
             }
             let epoch = self.epoch();
-            let Leader { peers, coherence, .. } = &mut *self.leader;
+            let (peers, coherence) = (self.leader.replication.peers(), &mut self.leader.coherence);
             let bound = self.readers.bound(|reader| {
                 let peer = peers.iter().find(|peer| peer.replica() == Some(reader.replica));
                 let seen =
@@ -282,14 +288,16 @@ impl Leading<'_> {
             let lease_requests = self.leader.coherence.lease_requests.iter_mut();
             let fresh =
                 lease_requests.filter_map(|request| (!core::mem::replace(&mut request.is_noted, true)).then_some(()));
-            self.leader.wants_lease |= fresh.count() > 0;
+            if fresh.count() > 0 {
+                self.leader.replication.request_lease();
+            }
         }
     }
 
     /// Returns when a lease that is granted now ends, if that is worth while.
     fn lease_for_readers(&self, shared: &Shared, now: Instant) -> Option<Instant> {
         let (settings, lease) = (&shared.settings, nanos(shared.settings.read_lease));
-        let own = self.leader.reader_lease_end(self.config, settings, now);
+        let own = self.leader.replication.reader_lease_end(self.config, settings, now);
         let until = if planted::is(coherence::CAPPED) { Instant(u64::MAX) } else { own };
         Some(until.min(Instant(now.0 + lease))).filter(|until| until.0 >= now.0 + lease / 2)
     }
@@ -298,13 +306,13 @@ impl Leading<'_> {
     #[cold]
     pub(in crate::group) fn notify_readers(&mut self, shared: &mut Shared, now: Instant) {
         let is_early = planted::is(coherence::ACTIVE_FIRST);
-        if !self.leader.is_serving(self.replica.commit) && !is_early {
+        if !self.leader.replication.is_serving(self.replica.commit) && !is_early {
             // Those of an earlier epoch are not told what is not decided in this one.
             return;
         }
         let (group, epoch, last) = (self.config.group, self.epoch(), self.replica.log.last());
-        let may_grant =
-            (self.leader.may_read(self.replica.commit) || is_early) && self.leader.coherence.has_lease_requests();
+        let may_grant = (self.leader.replication.may_read(self.replica.commit) || is_early)
+            && self.leader.coherence.has_lease_requests();
         let (through, mut granted) = (self.leader.coherence.through, Vec::new());
         if let Some(until) = self.lease_for_readers(shared, now).filter(|_| may_grant) {
             for LeaseRequest { from, asked, seen, .. } in core::mem::take(&mut *self.leader.coherence.lease_requests) {
@@ -333,9 +341,7 @@ impl Leading<'_> {
             shared.outputs.small(to, group, epoch, message);
         }
         if shared.settings.tells_agreed {
-            let behind = self.leader.peers.iter_mut().filter(|peer| peer.sent_coherent < through);
-            for (to, peer) in behind.filter_map(|peer| Some((peer.replica()?, peer))) {
-                peer.sent_coherent = through;
+            for to in self.leader.replication.take_uninformed(through) {
                 let message = SmallMessage::Coherent(Coherent { through, lease: None });
                 shared.outputs.small(to, group, epoch, message);
             }

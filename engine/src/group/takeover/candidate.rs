@@ -32,7 +32,11 @@ use crate::base::planted::{self, coherence, rule};
 use crate::base::time::Instant;
 use crate::config::GroupConfig;
 use crate::control::record::{Ask, Change, ChangeKind};
+use crate::group::leader::Leader;
+use crate::group::leader::replication::Status;
 use crate::group::output::{Event, SmallMessage};
+use crate::group::reads::readers::Coherence;
+use crate::group::{Group, Leading, Role, Shared};
 use crate::machine::command::Command;
 use crate::machine::extension::evaluation::{is_effects, overestimate_of};
 use crate::protocol::message::{Append, Fetched, Sealed, StreamId};
@@ -40,12 +44,6 @@ use crate::protocol::quorum::seal_quorum;
 use crate::storage::log::LogFull;
 use crate::storage::replica::{Extended, Replica};
 use crate::util::cold::ColdSort;
-
-use crate::group::leader::renewals::Spread;
-use crate::group::leader::{Leader, Status};
-use crate::group::reads::readers::Coherence;
-use crate::group::replication::progress::Progress;
-use crate::group::{Group, Leading, Role, Shared};
 
 /// The state of a candidate beside its replica.
 #[derive(Debug, Hash)]
@@ -198,40 +196,6 @@ impl Candidate {
     }
 }
 
-impl Leading<'_> {
-    /// Begins to replicate the adopted log. No peer holds `view` yet, so a probe asks for the entry before it.
-    fn begin_replication(&mut self, shared: &Shared, now: Instant, view: LogIndex, answers: &[Answer]) {
-        for peer in self.leader.peers.iter_mut().filter(|peer| peer.present.is_some()) {
-            peer.begin_probe(view, now);
-        }
-        for answer in answers {
-            self.skip_probe(shared, answer.from, answer.tail);
-        }
-    }
-
-    /// Sends a sealed member the entries after its `tail` at once, if that is in the adopted log. Only its acknowledgement counts.
-    fn skip_probe(&mut self, shared: &Shared, member: ReplicaId, tail: EntryId) {
-        let Status::Adopted { view, .. } = self.leader.status else { return };
-        let Some(peer) = self.leader.peers.iter_mut().find(|peer| peer.replica() == Some(member)) else { return };
-        let is_prefix = tail.index < view && self.replica.log.epoch_at(&shared.pool, tail.index) == Some(tail.epoch);
-        if is_prefix && peer.is_voter_present() && matches!(peer.progress, Progress::Probe { .. }) {
-            peer.progress = Progress::Replicate { next: tail.index.next() };
-        }
-    }
-
-    /// Handles a promise that arrives after the log was adopted. If it is the previous leader's, that has stopped serving reads, so
-    /// its own lease no longer matters.
-    fn handle_late_promise(&mut self, shared: &mut Shared, now: Instant, from: ReplicaId, sealed: Sealed<'_>) {
-        self.skip_probe(shared, from, sealed.tail);
-        let Status::Adopted { wait_until, awaited, .. } = &mut self.leader.status else { return };
-        if awaited.take_if(|leader| *leader == from).is_some() {
-            *wait_until = (*wait_until).min(now.saturating_add(sealed.grant_left));
-            self.leader.ask_at = None;
-            self.ask_core(shared, now);
-        }
-    }
-}
-
 impl Group {
     /// Begins to take over.
     pub(in crate::group) fn start_takeover(
@@ -296,7 +260,7 @@ impl Group {
     ) -> Result<(), LogFull> {
         if let Role::Leader(_) = &self.role {
             if let Some(mut leading) = self.leading() {
-                leading.handle_late_promise(shared, now, from, sealed);
+                leading.replicator().handle_late_promise(shared, now, from, sealed);
             }
             return Ok(());
         }
@@ -449,7 +413,7 @@ impl Group {
         let time = if planted::is(planted::common::CLOCK_JUMPS_AT_TAKEOVER) { time.after(200_000_000) } else { time };
         leader.began = Some((now, time));
         leader.coherence = Coherence::from(view);
-        leader.spread = Spread::through(self.replica.state.renewals_mut().lead());
+        leader.replication.inherit_renewals(self.replica.state.renewals_mut().lead());
         // Effects were admitted by their measured growth. Older entries lack it, and their bound may far exceed all memory.
         let mut effects_bytes = shared.bytes_below_target() / 2;
         self.replica.visit_uncommitted(&shared.pool, |entry| {
@@ -494,12 +458,17 @@ impl Group {
             return Err(full);
         }
         if let Some(update) = self.update.get() {
-            leading.set_peers(shared, now, update);
+            leading.replicator().set_peers(shared, now, update);
         }
-        leading.begin_replication(shared, now, view, &candidate.answers);
+        leading.replicator().begin_replication(
+            shared,
+            now,
+            view,
+            candidate.answers.iter().map(|it| (it.from, it.tail)),
+        );
         let (group, epoch) = (leading.config.group, leading.config.epoch);
         shared.outputs.notify(Event::Adopted { group, epoch });
-        leading.ask_core(shared, now);
+        leading.replicator().ask_core(shared, now);
         self.left.hand_to(&mut leader.waiting, shared, &self.replica);
         self.role = Role::Leader(Box::new(leader));
         Ok(())

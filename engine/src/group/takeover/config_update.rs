@@ -3,14 +3,13 @@
 use crate::base::ids::{Epoch, LogIndex};
 use crate::base::time::Instant;
 use crate::control::record::{Change, ChangeKind, News};
+use crate::group::leader::Leader;
+use crate::group::leader::replication::Status;
 use crate::group::output::Event;
-use crate::storage::log::LogFull;
-
-use crate::group::leader::renewals::Spread;
-use crate::group::leader::{Leader, Status};
 use crate::group::reads::readers::Coherence;
 use crate::group::waiting::RETRY_AFTER;
 use crate::group::{Group, Leading, Role, Shared};
+use crate::storage::log::LogFull;
 
 /// A group's latest configuration update. It is boxed, with inline copies of the fields that appends and reads need.
 #[derive(Debug, Default, Hash)]
@@ -62,7 +61,7 @@ impl Group {
         }
         match &mut self.role {
             Role::Leader(leader) => {
-                leader.is_closing = self.is_closing && !is_successor;
+                leader.replication.set_closing(self.is_closing && !is_successor);
                 let mut leading = Leading {
                     config: &mut self.config,
                     replica: &mut self.replica,
@@ -120,7 +119,7 @@ impl Group {
         let mut leader = Leader::with_status(Status::Serving { view: base.next() }, shared.is_sync);
         leader.began = Some((now, self.replica.time));
         leader.coherence = Coherence::from(base);
-        leader.spread = Spread::through(self.replica.state.renewals_mut().lead());
+        leader.replication.inherit_renewals(self.replica.state.renewals_mut().lead());
         self.config = update.active.clone();
         let mut leading = Leading {
             config: &mut self.config,
@@ -130,7 +129,7 @@ impl Group {
             leader: &mut leader,
         };
         leading.append_view(shared, now)?;
-        leading.set_peers(shared, now, update);
+        leading.replicator().set_peers(shared, now, update);
         (self.promise, self.begun) = (update.active.epoch, update.active.epoch);
         self.role = Role::Leader(Box::new(leader));
         shared.outputs.notify(Event::Founded { group: self.config.group });

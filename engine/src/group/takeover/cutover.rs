@@ -77,7 +77,7 @@ impl Leading<'_> {
     /// Refuses what would keep a closing group from draining. The host sends it again, to this group or to a successor.
     #[cold]
     pub(in crate::group) fn check_closing(&self, shared: &Shared, command: &Command<'_>) -> Result<(), Refusal> {
-        let ends_a_wait = command.op == Op::Settle && !self.leader.is_closed();
+        let ends_a_wait = command.op == Op::Settle && !self.leader.replication.is_closed();
         if ends_a_wait || planted::is(moves::CLOSED_GROUP_WRITES) {
             return Ok(());
         }
@@ -108,8 +108,9 @@ impl Group {
     #[cold]
     pub(in crate::group) fn advance_closing(&mut self, shared: &mut Shared, now: Instant) {
         let refusal = Refusal::NotLeader { group: self.id(), leader: shared.me.node };
-        let Some(mut leading) =
-            self.leading().filter(|leading| leading.leader.is_closing && !leading.leader.is_closed())
+        let Some(mut leading) = self
+            .leading()
+            .filter(|leading| leading.leader.replication.is_closing() && !leading.leader.replication.is_closed())
         else {
             return;
         };

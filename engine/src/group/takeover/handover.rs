@@ -51,9 +51,11 @@ impl Group {
 
     /// Has an idle leader append a tick before it drains, because its successor's clock goes on from the last entry.
     pub(in crate::group) fn log_time_before_handover(&mut self, shared: &mut Shared, now: Instant) {
-        let Some(mut leading) = self.leading().filter(|it| !it.leader.is_closing) else { return };
+        let Some(mut leading) = self.leading().filter(|it| !it.leader.replication.is_closing()) else { return };
         let (leader, replica) = (&*leading.leader, &*leading.replica);
-        let is_idle = leader.is_serving(replica.commit) && leader.change.is_none() && leading.would_drain_at_once();
+        let is_idle = leader.replication.is_serving(replica.commit)
+            && leader.replication.change().is_none()
+            && leading.would_drain_at_once();
         if is_idle && (replica.state.tick().is_some() || replica.state.next_deadline().is_some()) {
             let (slot, tick) = (leading.config.slots.first, Command::new(Op::Tick, b"").head());
             // With a full log, the clock loses what it would in a failover.
@@ -63,7 +65,8 @@ impl Group {
 
     /// Promises the epoch of a handover, if this replica leads and has drained.
     pub(crate) fn hand_over(&mut self, shared: &mut Shared, now: Instant) {
-        let is_drained = self.leading().is_some_and(|leading| leading.leader.is_closing && leading.is_drained());
+        let is_drained =
+            self.leading().is_some_and(|leading| leading.leader.replication.is_closing() && leading.is_drained());
         if let Some((candidate, epoch)) = self.successor().filter(|(_, epoch)| is_drained && *epoch > self.promise) {
             self.handle_seal(shared, now, candidate, epoch);
         }

@@ -152,7 +152,7 @@ impl Leading<'_> {
     #[inline(always)]
     pub(in crate::group::leader) fn advance_lanes(&mut self, shared: &mut Shared, now: Instant) {
         if !self.leader.evaluations.lanes.is_empty() {
-            self.release_from_lanes(shared, (!self.leader.is_closing).then(|| self.leader.log_time(now)));
+            self.release_from_lanes(shared, (!self.leader.replication.is_closing()).then(|| self.leader.log_time(now)));
         }
     }
 

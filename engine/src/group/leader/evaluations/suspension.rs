@@ -126,7 +126,7 @@ impl Leading<'_> {
     /// Puts the draft of a suspended request into the batch and returns its result so far, if it may go on (I1).
     pub(super) fn resume(&self, slicing: &mut Slicing, slot: Slot, batch: &mut Batch) -> Option<Evaluated> {
         let Suspension { draft, partial, last, .. } = *slicing.suspension.take()?;
-        if last != self.replica.log.last() || !self.leader.may_read(self.replica.commit) {
+        if last != self.replica.log.last() || !self.leader.replication.may_read(self.replica.commit) {
             batch.drafts.retire(draft);
             return None;
         }
@@ -174,7 +174,7 @@ impl Leading<'_> {
 
     /// Has a long request go on in the next turn.
     pub(super) fn continue_later(&mut self, shared: &Shared, now: Instant) -> Step {
-        self.keep_lease(shared, now);
+        self.leader.replication.keep_lease(shared, self.config, now);
         Step::Wait(Some(LogIndex(0)))
     }
 

@@ -14,7 +14,6 @@ use crate::base::slots::slot_of;
 use crate::base::time::{Instant, LogTime};
 use crate::group::output::Refusal;
 use crate::group::waiting::{OVERLOADED, WaiterKey};
-use crate::machine::answer::Answer;
 use crate::machine::command::Command;
 use crate::machine::watches;
 

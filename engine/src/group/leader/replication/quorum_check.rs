@@ -21,6 +21,7 @@
 //! The leader's monotonic clock. T is [`quorum_silence`](crate::config::Config::quorum_silence). An echo is dated by
 //! the send time of the append that it answers.
 
+use super::{Network, Replication, Replicator};
 use crate::base::time::Instant;
 use crate::config::{GroupConfig, Settings};
 use crate::control::long_turns::TURN_MAX;
@@ -29,10 +30,6 @@ use crate::group::replication::links::Links;
 use crate::group::replication::progress::Peer;
 use crate::protocol::quorum::nth_largest;
 use crate::storage::replica::Replica;
-
-use super::Leader;
-use crate::group::waiting::Cause;
-use crate::group::{Group, Leading, Role, Shared};
 
 /// What a leader knows of its write quorum.
 #[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq)]
@@ -56,7 +53,7 @@ impl QuorumCheck {
     }
 }
 
-impl Leader {
+impl Replication {
     /// Returns the send time, on its own clock, of the latest append that a write quorum has echoed; 0 if there is none.
     pub(in crate::group) fn confirmed(&self, config: &GroupConfig, now: Instant) -> Instant {
         let members = self.peers.iter().filter(|peer| peer.is_member);
@@ -121,29 +118,18 @@ impl Leader {
             && !peer.owes_answer()
             && self.quorum_check.asked().is_some_and(|at| echo < at)
     }
-}
 
-impl Group {
-    /// Returns the refusal that every write gets, if this replica leads and reaches no write quorum.
-    pub(crate) fn quorum_refusal(&self, shared: &Shared) -> Option<Refusal> {
-        let Role::Leader(leader) = &self.role else { return None };
-        let (have, need) = (leader.reachable(&shared.links), self.config.write_quorum);
-        (have < need).then_some(Refusal::NoQuorum { group: self.config.group, have, need })
-    }
-}
-
-impl Leading<'_> {
     /// Whether a write quorum can be reached.
     ///
     /// # Errors
     /// [`Refusal::NoQuorum`]: what is asked for is not begun.
     #[inline(always)]
-    pub(in crate::group) fn check_quorum(&self, shared: &Shared) -> Result<(), Refusal> {
-        let need = self.config.write_quorum;
+    pub(in crate::group) fn check_quorum(&self, links: &Links, config: &GroupConfig) -> Result<(), Refusal> {
+        let need = config.write_quorum;
         // Stop counting at a quorum.
         let mut have = 1;
-        for peer in &self.leader.peers {
-            have += usize::from(self.leader.hears(peer, &shared.links));
+        for peer in &self.peers {
+            have += usize::from(self.hears(peer, links));
             if have >= need {
                 break;
             }
@@ -151,60 +137,62 @@ impl Leading<'_> {
         if have >= need {
             return Ok(());
         }
-        Err(Refusal::NoQuorum { group: self.config.group, have, need })
+        Err(Refusal::NoQuorum { group: config.group, have, need })
     }
 
     /// Notes that a write quorum is heard, if it is.
     #[inline]
-    pub(in crate::group) fn note_echoes(&mut self, now: Instant) {
-        let Some(at) = self.leader.quorum_check.asked() else { return };
-        if self.leader.confirmed(self.config, now) >= at {
-            self.leader.quorum_check = QuorumCheck::Passed;
+    pub(in crate::group) fn note_echoes(&mut self, config: &GroupConfig, now: Instant) {
+        let Some(at) = self.quorum_check.asked() else { return };
+        if self.confirmed(config, now) >= at {
+            self.quorum_check = QuorumCheck::Passed;
         }
     }
 
     /// Starts a probe unless one is outstanding; otherwise each response could trigger another probe.
-    pub(in crate::group) fn ask(&mut self, shared: &Shared, now: Instant) {
-        if self.leader.quorum_check == QuorumCheck::Passed {
-            let timeout = shared.settings.quorum_silence * 2 / 3;
-            self.leader.quorum_check = QuorumCheck::Probing { at: now, until: now.saturating_add(timeout) };
-            self.leader.wants_lease = true;
+    pub(in crate::group) fn ask(&mut self, settings: &Settings, now: Instant) {
+        if self.quorum_check == QuorumCheck::Passed {
+            let timeout = settings.quorum_silence * 2 / 3;
+            self.quorum_check = QuorumCheck::Probing { at: now, until: now.saturating_add(timeout) };
+            self.wants_lease = true;
         }
     }
+}
 
-    /// Starts or times out a probe when due.
-    pub(in crate::group) fn listen(&mut self, shared: &mut Shared, now: Instant) {
-        self.note_echoes(now);
-        let due = self.leader.next_quorum_check(self.config, self.replica, &shared.settings, None);
-        let Some(due) = due.filter(|due| *due <= now) else { return };
-        let silence = shared.settings.quorum_silence;
-        match self.leader.quorum_check {
-            QuorumCheck::Passed => return self.ask(shared, now),
+impl Replicator<'_> {
+    /// Starts or times out a probe when due. Returns whether it has found no write quorum.
+    pub(in crate::group) fn review_quorum(&mut self, net: &impl Network, now: Instant) -> bool {
+        self.own.note_echoes(self.config, now);
+        let due = self.own.next_quorum_check(self.config, self.replica, net.settings(), None);
+        let Some(due) = due.filter(|due| *due <= now) else { return false };
+        let silence = net.settings().quorum_silence;
+        match self.own.quorum_check {
+            QuorumCheck::Passed => self.own.ask(net.settings(), now),
             QuorumCheck::Probing { .. } if now > due.saturating_add(silence / 6) => {
                 // This node was paused, so responses may still be queued.
-                self.leader.quorum_check = QuorumCheck::Passed;
-                return self.ask(shared, now);
+                self.own.quorum_check = QuorumCheck::Passed;
+                self.own.ask(net.settings(), now);
             }
             QuorumCheck::Probing { at, .. }
-                if (self.may_be_behind(shared, at, now) && now < at.saturating_add(8 * silence))
-                    || self.leader.awaits_long_turn(self.config, &shared.links, now) =>
+                if (self.may_be_behind(net, at, now) && now < at.saturating_add(8 * silence))
+                    || self.own.awaits_long_turn(self.config, net.links(), now) =>
             {
-                self.leader.quorum_check = QuorumCheck::Probing { at, until: now.saturating_add(silence / 3) };
+                self.own.quorum_check = QuorumCheck::Probing { at, until: now.saturating_add(silence / 3) };
             }
             QuorumCheck::Probing { at, .. } | QuorumCheck::Silent { at, .. } => {
-                let again = now.saturating_add(shared.settings.probe_after);
-                self.leader.quorum_check = QuorumCheck::Silent { at, again };
-                self.fail_waiters(shared, Cause::Timeout(now), |rules| rules.ends_on_quorum_loss);
+                let again = now.saturating_add(net.settings().probe_after);
+                self.own.quorum_check = QuorumCheck::Silent { at, again };
             }
         }
-        self.leader.wants_lease = true;
+        self.own.wants_lease = true;
+        matches!(self.own.quorum_check, QuorumCheck::Silent { .. })
     }
 
     /// Whether backpressure or a backlog at the members could explain the missing quorum.
-    fn may_be_behind(&self, shared: &Shared, at: Instant, now: Instant) -> bool {
-        let members = self.leader.peers.iter().filter(|peer| peer.is_member && peer.is_voter_present());
+    fn may_be_behind(&self, net: &impl Network, at: Instant, now: Instant) -> bool {
+        let members = self.own.peers.iter().filter(|peer| peer.is_member && peer.is_voter_present());
         let may_be = members.filter(|peer| {
-            let is_behind = shared.busy.contains(&peer.node) || shared.links.is_behind(peer.node, at, now);
+            let is_behind = net.is_busy(peer.node) || net.links().is_behind(peer.node, at, now);
             is_behind || peer.echo_of(peer.voter) >= at
         });
         1 + may_be.count() >= self.config.write_quorum

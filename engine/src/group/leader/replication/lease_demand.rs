@@ -3,9 +3,9 @@
 //! # Time and units
 //! The leader's monotonic clock.
 
+use super::Network;
 use crate::base::time::Instant;
 use crate::config::LeaseLength;
-use crate::group::Shared;
 
 /// For how long after a read the appends ask for a lease.
 const REMEMBERED_NS: u64 = 1_000_000_000;
@@ -19,15 +19,15 @@ pub(in crate::group) struct LeaseDemand {
 
 impl LeaseDemand {
     #[inline]
-    pub(super) fn record_read(&mut self, shared: &Shared, now: Instant) {
-        if shared.settings.is_lease_adaptive() {
+    pub(super) fn record_read(&mut self, net: &impl Network, now: Instant) {
+        if net.settings().is_lease_adaptive() {
             self.read_at = now;
         }
     }
 
     /// Notes a backup that has found no lease. A short one could end before each retry of its client.
-    pub(in crate::group) fn record_backup(&mut self, shared: &Shared, now: Instant) {
-        if shared.settings.is_lease_adaptive() {
+    pub(super) fn record_backup(&mut self, net: &impl Network, now: Instant) {
+        if net.settings().is_lease_adaptive() {
             self.backup_at = now;
         }
     }
@@ -39,11 +39,11 @@ impl LeaseDemand {
 
     /// Returns the length to ask for, unless reader leases need more.
     #[inline]
-    pub(super) fn length(&self, shared: &Shared, now: Instant) -> LeaseLength {
-        if !shared.settings.is_lease_adaptive() || is_within(self.backup_at, REMEMBERED_NS, now) {
+    pub(super) fn length(&self, net: &impl Network, now: Instant) -> LeaseLength {
+        if !net.settings().is_lease_adaptive() || is_within(self.backup_at, REMEMBERED_NS, now) {
             LeaseLength::FULL
         } else if self.has_read_within(REMEMBERED_NS, now) {
-            length_for_reads(shared)
+            length_for_reads(net)
         } else {
             LeaseLength::NONE
         }
@@ -52,12 +52,8 @@ impl LeaseDemand {
 
 /// Returns the length that plain reads need. An echo that waits for a disk could outlast a short lease.
 #[inline]
-pub(in crate::group) fn length_for_reads(shared: &Shared) -> LeaseLength {
-    if shared.settings.is_lease_adaptive() && !shared.is_sync {
-        shared.settings.short_lease()
-    } else {
-        LeaseLength::FULL
-    }
+pub(in crate::group) fn length_for_reads(net: &impl Network) -> LeaseLength {
+    if net.settings().is_lease_adaptive() && !net.is_sync() { net.settings().short_lease() } else { LeaseLength::FULL }
 }
 
 #[inline]

@@ -1,0 +1,302 @@
+//! Connects [replication](super::replication) to the rest of the leader, which applies what is committed and answers what has waited
+//! for the peers.
+
+use super::Leader;
+use super::replication::{Commit, Network, Outcome, Released, Synced};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
+use crate::base::scheduler::Scheduler;
+use crate::base::time::Instant;
+use crate::config::Settings;
+use crate::group::output::{Event, OutputQueue, Refusal, Token};
+use crate::group::replication::fanout::Fanout;
+use crate::group::replication::links::Links;
+use crate::group::replication::notices::Notices;
+use crate::group::replication::pace::Pace;
+use crate::group::waiting::{Kind, Timer, Waiter};
+use crate::group::{Allowance, Group, Leading, Role, Shared};
+use crate::machine::answer::AnswerSink;
+use crate::protocol::message::{Ack, Envelope};
+use crate::util::sync::pool::Pool;
+
+impl Group {
+    /// Sends what this replica has held back as leader.
+    pub(crate) fn release_backlog(&mut self, shared: &mut Shared, now: Instant) -> Released {
+        let position = self.position;
+        let steady = if self.is_dirty { None } else { self.steady(shared, now) };
+        let released =
+            steady.map_or(Released::Later, |mut leading| leading.replicator().send_backlog(shared, now, position));
+        if let Role::Leader(leader) = &mut self.role {
+            leader.replication.on_backlog_released(released);
+        }
+        released
+    }
+
+    /// Sends one node its entries before the end of the turn.
+    pub(crate) fn send_backlog_to(&mut self, shared: &mut Shared, now: Instant, node: NodeId) {
+        let position = self.position;
+        let Some(mut leading) = self.leading() else { return };
+        leading.replicator().send_to_node(shared, now, position, node);
+    }
+
+    /// Whether its oldest segment may have entries that a lazy follower has yet to be sent.
+    pub(crate) fn holds_back_oldest(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        leader.replication.held_after().is_some_and(|sent| !self.replica.log.can_release_oldest(sent))
+    }
+
+    /// Sends each peer what it can take, if this replica leads.
+    #[cfg(feature = "embed")]
+    #[inline]
+    pub(crate) fn send_appended(&mut self, shared: &mut Shared, now: Instant) {
+        let position = self.position;
+        let Some(mut leading) = self.leading() else { return };
+        leading.replicator().send_appends(shared, now, position, false);
+    }
+
+    /// Records an acknowledgement that needs no end of turn. `false` has no effect.
+    #[inline]
+    pub(crate) fn try_record_ack(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        envelope: &Envelope<'_>,
+        ack: &Ack,
+    ) -> bool {
+        ack.matched <= self.replica.commit
+            && self
+                .steady(shared, now)
+                .is_some_and(|mut leading| leading.replicator().try_record_ack(shared, now, envelope, ack))
+    }
+
+    /// Returns the leader, if it is steady. Engines without lazy followers always end the turn.
+    fn steady(&mut self, shared: &Shared, now: Instant) -> Option<Leading<'_>> {
+        let is_plain = shared.has_lazy_followers() && !self.is_closing && !shared.read_through.is_enabled();
+        self.leading().filter(|leading| is_plain && leading.is_steady(shared, now))
+    }
+
+    /// Returns the refusal that every write gets, if this replica leads and reaches no write quorum.
+    pub(crate) fn quorum_refusal(&self, shared: &Shared) -> Option<Refusal> {
+        let Role::Leader(leader) = &self.role else { return None };
+        let (have, need) = (leader.replication.reachable(&shared.links), self.config.write_quorum);
+        (have < need).then_some(Refusal::NoQuorum { group: self.config.group, have, need })
+    }
+}
+
+impl Leading<'_> {
+    /// Handles a peer's response.
+    pub(in crate::group) fn handle_answer(&mut self, shared: &mut Shared, now: Instant, envelope: &Envelope<'_>) {
+        let Some(response) = self.replicator().handle_response(shared, now, envelope) else { return };
+        match response.outcome {
+            Outcome::Nothing => {}
+            // If there is no room, the alarm is set.
+            Outcome::Accepted => _ = self.try_found(shared, now),
+            Outcome::WantsLease { asked } => self.handle_reader(now, envelope.from, asked, None),
+            Outcome::Acknowledged | Outcome::Installed => self.advance_commit(shared, now),
+            Outcome::Renewed => self.confirm_renewals(shared),
+        }
+        if self.leader.replication.may_ask_after(&response) {
+            self.replicator().ask_core(shared, now);
+        }
+        if response.outcome == Outcome::Acknowledged {
+            if self.leader.waiting.has_reads() {
+                self.serve_reads(shared, now);
+            }
+            if self.leader.waiting.has_acks() {
+                self.complete_ack_waits(shared);
+            }
+        }
+        self.leader.replication.end_response(&shared.settings, self.replica, now, &response);
+    }
+
+    pub(in crate::group) fn on_synced(&mut self, shared: &mut Shared, now: Instant, synced: Synced) {
+        self.leader.replication.record_synced(synced);
+        self.advance_commit(shared, now);
+        if self.leader.replication.awaits_activation() {
+            self.replicator().ask_core(shared, now);
+        }
+    }
+
+    /// Commits what W replicas hold, applies it and answers its waiters. What the turn has no time for is left to the job.
+    #[inline]
+    pub(in crate::group) fn advance_commit(&mut self, shared: &mut Shared, now: Instant) {
+        self.commit_within(shared, now, Allowance::Turn);
+    }
+
+    /// Takes the leader's part of the job's slice.
+    pub(in crate::group) fn resume_applying(&mut self, shared: &mut Shared, now: Instant) {
+        // A member that held the entry in hand may have been lost since.
+        if self.replica.state.is_mid_entry() && !self.apply(shared, now, self.replica.commit.next(), Allowance::Job) {
+            return;
+        }
+        self.commit_within(shared, now, Allowance::Job);
+    }
+
+    fn commit_within(&mut self, shared: &mut Shared, now: Instant, allowance: Allowance) {
+        let before = self.replica.commit;
+        let Some(Commit { view, held }) = self.leader.replication.try_commit(self.config, self.replica) else { return };
+        // An epoch begins and ends with all that is held.
+        let is_steady =
+            before >= view && self.leader.replication.change().is_none() && !self.leader.replication.is_closing();
+        let allowance = if is_steady { allowance } else { Allowance::Whole };
+        if !shared.applying.limits(allowance) {
+            self.replica.advance_commit(held);
+        }
+        if before < view {
+            let (group, epoch) = (self.config.group, self.config.epoch);
+            shared.outputs.notify(Event::Serving { group, epoch });
+            shared.read_through.add_group(group);
+        }
+        self.apply_in_order(shared, now, held, allowance);
+        if self.replica.commit < held {
+            shared.applying.push_urgent(self.config.group);
+        }
+    }
+
+    /// Renews all leases of a holder. Returns whether it does: if not, that takes an entry.
+    pub(in crate::group) fn renew(&mut self, shared: &mut Shared, now: Instant, token: Token, holder: &[u8]) -> bool {
+        // An adopted entry that is not applied yet may end one of the leases.
+        if !self.leader.replication.may_read(self.replica.commit) || self.log_outage(shared, now).is_err() {
+            return false;
+        }
+        self.replicator().make_room_for_renewal(now);
+        let time = self.leader.log_time(now);
+        let Some((number, count)) = self.replica.state.renew(time, holder) else { return false };
+        let waiter = Waiter::new(Kind::Renewal, token, shared.deadline(now));
+        let key = self.admit(shared, waiter);
+        self.leader.replication.await_renewal(key, number, count);
+        true
+    }
+
+    /// Answers the holders whose renewals enough members know.
+    pub(super) fn confirm_renewals(&mut self, shared: &mut Shared) {
+        let Leader { replication, waiting, .. } = &mut *self.leader;
+        replication.confirm_renewals(self.config, self.replica, |key, count| {
+            let Some(waiter) = waiting.take(&mut shared.waiting, key) else { return false };
+            shared.outputs.done(waiter.token, |out| {
+                AnswerSink::into(out).count(count);
+                self.replica.applied
+            });
+            true
+        });
+    }
+
+    /// Whether the end of a turn would find nothing to do but commit.
+    fn is_steady(&self, shared: &Shared, now: Instant) -> bool {
+        let leader = &*self.leader;
+        leader.replication.is_steady(self.replica)
+            && !leader.counts_all_followers()
+            && !self.has_readers(shared)
+            && !leader.waiting.has_reads()
+            && leader.evaluations.is_idle()
+            && !leader.evaluations.is_suspended()
+            && !shared.quorums.timer.is_active(now)
+    }
+
+    /// See [`Replication::check_lease`].
+    #[inline]
+    pub(in crate::group) fn check_lease(&mut self, shared: &Shared, now: Instant, since: Instant) -> bool {
+        let lease_use = self.leader.coherence.lease_use(self.readers);
+        self.leader.replication.check_lease(shared, self.config, lease_use, now, since)
+    }
+
+    #[inline(always)]
+    pub(in crate::group) fn check_quorum(&self, shared: &Shared) -> Result<(), Refusal> {
+        self.leader.replication.check_quorum(&shared.links, self.config)
+    }
+}
+
+impl Network for Shared {
+    #[inline(always)]
+    fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    #[inline(always)]
+    fn me(&self) -> ReplicaId {
+        self.me
+    }
+
+    #[inline(always)]
+    fn feature_version(&self) -> FeatureVersion {
+        self.feature_version
+    }
+
+    #[inline(always)]
+    fn is_sync(&self) -> bool {
+        self.is_sync
+    }
+
+    #[inline(always)]
+    fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
+    #[inline(always)]
+    fn connected(&self, node: NodeId) -> Option<Incarnation> {
+        Self::connected(self, node)
+    }
+
+    #[inline(always)]
+    fn is_busy(&self, node: NodeId) -> bool {
+        self.busy.contains(&node)
+    }
+
+    #[inline(always)]
+    fn outputs(&mut self) -> &mut OutputQueue {
+        &mut self.outputs
+    }
+
+    #[inline(always)]
+    fn scheduler(&mut self) -> &mut Scheduler {
+        &mut self.scheduler
+    }
+
+    #[inline(always)]
+    fn links(&self) -> &Links {
+        &self.links
+    }
+
+    #[inline(always)]
+    fn links_mut(&mut self) -> &mut Links {
+        &mut self.links
+    }
+
+    #[inline(always)]
+    fn fanout(&self) -> &Fanout {
+        &self.fanout
+    }
+
+    #[inline(always)]
+    fn fanout_mut(&mut self) -> &mut Fanout {
+        &mut self.fanout
+    }
+
+    #[inline(always)]
+    fn notices(&self) -> &Notices {
+        &self.notices
+    }
+
+    #[inline(always)]
+    fn notices_mut(&mut self) -> &mut Notices {
+        &mut self.notices
+    }
+
+    #[inline(always)]
+    fn pace(&self) -> &Pace {
+        &self.pace
+    }
+
+    #[inline(always)]
+    fn pace_mut(&mut self) -> &mut Pace {
+        &mut self.pace
+    }
+
+    fn schedule_chunk(&mut self, group: GroupId, bytes: usize, now: Instant) -> Instant {
+        let at = self.pace.reserve(&self.settings, bytes, now);
+        if at > now {
+            self.waiting.timers.arm(at, Timer::Chunk(group));
+        }
+        at
+    }
+}
