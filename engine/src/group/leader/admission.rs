@@ -140,14 +140,7 @@ impl Leading<'_> {
     /// Whether `len` more bytes would exceed the group's share of the log. Large entries lie outside it.
     #[inline(always)]
     pub(super) fn exceeds_share(&self, shared: &Shared, len: usize) -> bool {
-        let (bytes, max) = (self.leader.uncommitted.bytes + len, shared.settings.uncommitted_bytes_max());
-        bytes > max && bytes > max + self.unapplied_large_bytes(shared)
-    }
-
-    #[cold]
-    fn unapplied_large_bytes(&self, shared: &Shared) -> usize {
-        let (pool, applied) = (&shared.pool, self.replica.applied.index);
-        if pool.large_bytes() == 0 { 0 } else { self.replica.log.large_bytes_after(pool, applied) }
+        self.leader.uncommitted.exceeds_share(&shared.settings, &shared.pool, self.replica, len)
     }
 
     /// Checks a command of more than `regular_max` bytes. Only leaders bound large entries: if followers did, two leaders could

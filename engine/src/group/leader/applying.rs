@@ -193,8 +193,11 @@ impl Leading<'_> {
             let command = waiter.decoded();
             let level = if waiter.level == Level::Coherent { Level::Coherent } else { Level::Commit };
             // Since the lease has ended, a successor may have extended a deadline that has passed here.
-            let time =
-                if is_leased { self.leader.log_time(now) } else { read.time.min(self.leader.time_at(read.since)) };
+            let time = if is_leased {
+                self.leader.clock.log_time(now)
+            } else {
+                read.time.min(self.leader.clock.time_at(read.since))
+            };
             if read.follows_misses && self.leader.read_through.has_miss_beside(&command) {
                 self.park_miss(shared, (now, time), (waiter.token, level), (&command, Rank::InOrder));
             } else {

@@ -313,8 +313,7 @@ impl Leading<'_> {
             Ok(id) => id,
             Err(full) => return Err((waiter, full)),
         };
-        let at = (lease.slot(), self.leader.stamped);
-        self.leader.outages.record_write(&self.replica.state, id.index, at, &waiter.decoded());
+        self.leader.clock.record_appended(self.replica, lease.slot(), &waiter.decoded());
         self.await_commit(shared, now, id.index, waiter.token);
         self.leader.wait_queues.on_called(id.index, lease.clone(), waiter);
         Ok(())
@@ -326,7 +325,7 @@ impl Leading<'_> {
         for woken in queues.take_woken(key, topic) {
             let Some(waiter) = self.take_waiter(shared, woken) else { continue };
             if shared.outputs.answer_bytes() <= ANSWER_BYTES_PER_TURN {
-                let since = (now, self.leader.log_time(now));
+                let since = (now, self.leader.clock.log_time(now));
                 self.answer_read(shared, since, waiter.token, &waiter.decoded(), waiter.level);
             } else {
                 self.defer_read(shared, now, waiter);
@@ -337,7 +336,7 @@ impl Leading<'_> {
     /// Answers the read of a holder with its share, or parks it while it has none. Returns whether it did either.
     fn try_share(&mut self, shared: &mut Shared, now: Instant, read: &BlockingRead<'_>, holder: Holder) -> bool {
         let (command, mut answer) = (read.command, Vec::new());
-        self.replica.state.read(self.leader.log_time(now), command, &mut AnswerSink::into(&mut answer));
+        self.replica.state.read(self.leader.clock.log_time(now), command, &mut AnswerSink::into(&mut answer));
         match self.leader.wait_queues.reservations_mut().share(&node_facts(shared, now), holder, command, &answer) {
             Some(Share::Waiters(share)) => {
                 shared.outputs.done(read.token, |out| {

@@ -11,19 +11,14 @@
 
 use core::time::Duration;
 
-use super::NewEntry;
-use super::replication::Status;
-use crate::base::ids::{LogIndex, Slot};
+use crate::base::ids::LogIndex;
 use crate::base::time::{Instant, nanos};
 use crate::control::record::News;
-use crate::group::{Group, Leading, Shared};
+use crate::group::{Group, Request, Role, Shared};
 use crate::machine::command::Command;
 use crate::machine::keys::key_clock::KeyClock;
-use crate::storage::log::LogFull;
 use crate::util::sync::pool::Pool;
 
-/// A smaller jump of the wall clock is not logged.
-const JUMP_MIN: Duration = Duration::from_millis(10);
 /// An entry that is closer than this to the wall clock shows that the group runs.
 const FRESH_MAX: Duration = Duration::from_secs(1);
 
@@ -41,66 +36,6 @@ impl WallClock {
 
     pub(super) fn unix_ns(self, now: Instant) -> i64 {
         self.ahead_ns.saturating_add_unsigned(now.0)
-    }
-}
-
-impl Leading<'_> {
-    /// Returns the key clock as of the last entry, applied or not.
-    #[inline]
-    pub(in crate::group) fn key_clock(&self) -> KeyClock {
-        self.leader.expiry.key_clock(&self.replica.state)
-    }
-
-    /// Returns the key clock with which a new leader begins, if it is set.
-    pub(in crate::group) fn resumed_key_clock(&self, shared: &Shared, now: Instant) -> Option<KeyClock> {
-        let (clock, time, unix_ns) = (self.key_clock(), self.leader.log_time(now), shared.wall_clock?.unix_ns(now));
-        let by_wall_clock = u64::try_from(clock.lag_ns(time, unix_ns)?).unwrap_or(0);
-        let measured = self.replica.stopwatch.downtime_ns(now, clock.key_time(time));
-        Some(clock.advanced_by(by_wall_clock.min(measured.unwrap_or(u64::MAX))).anchored(time, unix_ns))
-    }
-
-    /// Logs the wall clock, if the key clock needs it. If the log is full, a later turn does. So it does during a long script,
-    /// which would otherwise start again after each step of the wall clock, until its request times out.
-    #[inline]
-    pub(in crate::group) fn anchor_key_clock(&mut self, shared: &mut Shared, now: Instant) {
-        let clock = self.key_clock();
-        let has_deadlines =
-            || self.replica.state.keys_in_progress().next_deadline().or(self.leader.expiry.earliest()).is_some();
-        let is_needed = clock.is_set() || has_deadlines();
-        if is_needed
-            && !self.leader.replication.is_closing()
-            && !self.leader.evaluations.is_suspended()
-            && !matches!(*self.leader.replication.status(), Status::Founding(_))
-        {
-            let _ = self.log_wall_clock(shared, now);
-        }
-    }
-
-    /// Whether `write` may set a deadline while the key clock is not set.
-    pub(super) fn lacks_key_clock(&self, slot: Slot, write: &Command<'_>) -> bool {
-        let mut has_deadline = false;
-        if !self.key_clock().is_set() {
-            let at = (slot, self.replica.time);
-            self.replica.state.visit_deadlines(at, &write.executed(), |_, _| has_deadline = true);
-        }
-        has_deadline
-    }
-
-    /// Logs the wall clock, unless the key clock is in step with it.
-    #[inline]
-    pub(super) fn log_wall_clock(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        let Some(wall_clock) = shared.wall_clock else { return Ok(()) };
-        let (clock, time, unix_ns) = (self.key_clock(), self.leader.log_time(now), wall_clock.unix_ns(now));
-        let is_in_step = clock.lag_ns(time, unix_ns).is_some_and(|lag_ns| lag_ns.unsigned_abs() < nanos(JUMP_MIN));
-        if is_in_step {
-            return Ok(());
-        }
-        self.log_outage(shared, now)?;
-        let clock = self.key_clock().anchored(self.leader.log_time(now), unix_ns);
-        let tick = clock.tick(self.key_clock());
-        self.append(shared, now, &NewEntry::command(self.config.slots.first, &[&tick], 0))?;
-        self.leader.expiry.record_key_clock(clock);
-        Ok(())
     }
 }
 
@@ -150,5 +85,13 @@ impl Group {
         let clock = core::iter::successors(is_set.then_some(index), next_view).skip(1).find_map(before);
         let downtime_ns = clock.unwrap_or(self.replica.state.key_clock()).since(KeyClock::default());
         self.replica.outages.downtime_ns_at(index).map_or(downtime_ns, |earlier_ns| earlier_ns.min(downtime_ns))
+    }
+
+    /// See [`LogClock::record_overload`](super::outages::LogClock::record_overload).
+    #[cold]
+    pub(crate) fn record_overload(&mut self, now: Instant, request: &Request<'_>) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.clock.record_overload(&mut self.replica.state, now, request);
+        }
     }
 }

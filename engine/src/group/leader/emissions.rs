@@ -249,7 +249,7 @@ impl Leading<'_> {
             Err(obstacle) => Ok(Admission::Reject(obstacle)),
         };
         if matches!(admission, Ok(Admission::Run(..)))
-            || !self.replica.state.is_spent(callee.slot, self.leader.log_time(now), call)
+            || !self.replica.state.is_spent(callee.slot, self.leader.clock.log_time(now), call)
         {
             return admission;
         }
@@ -363,7 +363,7 @@ impl Leading<'_> {
     #[inline(never)]
     fn emit(&mut self, shared: &mut Shared, now: Instant) -> Result<(), Delay> {
         // Logged time stands still while a call waits for a backlog of timers.
-        let stamped_at = self.leader.instant_of(self.leader.stamped).filter(|_| self.leader.evaluations.len() > 0);
+        let stamped_at = self.leader.clock.stamped_at().filter(|_| self.leader.evaluations.len() > 0);
         let (at, applied) = (stamped_at.unwrap_or(now), self.replica.applied.index);
         let (mut entry, mut burst_bytes) = (core::mem::take(&mut self.leader.emissions.buffer), 0);
         self.leader.emissions.emitter.advance(applied);
@@ -395,8 +395,10 @@ impl Leading<'_> {
             }
         }
         let body = [entry];
-        let id =
-            self.append(shared, now, &NewEntry::command(slot, &body, growth_max(&command))).map_err(Delay::LogFull)?;
+        let id = self
+            .appender(shared, now)
+            .append(&NewEntry::command(slot, &body, growth_max(&command)))
+            .map_err(Delay::LogFull)?;
         self.leader.emissions.emitter.record_entry(id.index, &command);
         self.leader.emissions.last = id.index;
         shared.eviction.uses.record_command(&command);

@@ -348,7 +348,7 @@ impl Leading<'_> {
         revise_collections(&mut command, shared.feature_version);
         let (command_len, slicing) = (command.len(), Slicing::default());
         let key = self.admit(shared, Waiter::new(Kind::Queued, token, deadline).with_command(command, level));
-        self.leader.record_delay(&self.replica.state, now, key, request);
+        self.leader.clock.record_delay(&self.replica.state, now, key, request);
         let last_before = self.replica.log.last();
         let queued = Queued {
             key,
@@ -430,7 +430,8 @@ impl Leading<'_> {
                 // A slow group logs one step after another. A later step matters only if, without it, the wall time of
                 // the applied state is before the request's arrival.
                 if let Some(last) = self.awaited_clock(inner) {
-                    let is_behind = Duration::from_nanos(self.unapplied_downtime_ns()) > waited;
+                    let is_behind =
+                        Duration::from_nanos(self.leader.clock.unapplied_downtime_ns(&self.replica.state)) > waited;
                     let awaited = if is_behind { last } else { queued.last_before };
                     if awaited > self.replica.applied.index {
                         return Ok(Some(Step::Wait(Some(awaited))));
@@ -642,7 +643,7 @@ impl Leading<'_> {
         } else if self.may_have_overdue(now) && self.end_overdue(shared, now, (request.slot, command))?.is_none() {
             return Ok(Some(Step::LogFull));
         }
-        let downtime_ns = self.unapplied_downtime_ns();
+        let downtime_ns = self.leader.clock.unapplied_downtime_ns(&self.replica.state);
         self.leader.evaluations.unapplied.scan(self.replica, shared, &mut batch.drafts, downtime_ns);
         let last = self.last_awaited(request.slot);
         let is_drafted = !is_read && batch.drafts.get_mut(request.slot).is_some_and(|draft| !draft.has_id_of(command));
@@ -664,7 +665,7 @@ impl Leading<'_> {
         budget: &mut Budget,
     ) -> Evaluated {
         let (settings, evaluations) = (&shared.settings, &shared.evaluations);
-        let time = self.leader.log_time(now).after(self.unapplied_downtime_ns());
+        let time = self.leader.clock.log_time(now).after(self.leader.clock.unapplied_downtime_ns(&self.replica.state));
         let regular_max = settings.regular_bytes_max();
         // The key, the id and the heads around them.
         let framing_bytes = command.routing_key().len() + 256;

@@ -57,7 +57,7 @@ impl Leading<'_> {
             if self.exceeds_share(shared, body[0].len()) {
                 break;
             }
-            self.leader.evicting = self.append(shared, now, &NewEntry::command(slot, &body, 0))?.index;
+            self.leader.evicting = self.appender(shared, now).append(&NewEntry::command(slot, &body, 0))?.index;
         }
         Ok(())
     }

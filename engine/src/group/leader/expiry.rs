@@ -14,6 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::NewEntry;
+use super::outages::LogClock;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::{Instant, LogTime};
 use crate::group::output::{Bottleneck, Refusal};
@@ -22,7 +23,6 @@ use crate::group::{Leading, Shared};
 use crate::machine::command::Command;
 use crate::machine::custom::{Call, mark_due};
 use crate::machine::extension::{Extension, revise_collections, set_value_limit};
-use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::kv::digest_of_key;
 use crate::machine::state::{State, SweepTime, key_end};
 use crate::storage::log::LogFull;
@@ -45,8 +45,6 @@ pub(in crate::group) struct Expiry {
     indexed: usize,
     ends: BTreeMap<End, LogIndex>,
     ends_in_order: VecDeque<(LogIndex, End)>,
-    /// The last one that this leader has appended, or adopted unapplied.
-    key_clock: Option<KeyClock>,
 }
 
 impl Empty for Expiry {
@@ -57,7 +55,6 @@ impl Empty for Expiry {
         indexed: 0,
         ends: BTreeMap::new(),
         ends_in_order: VecDeque::new(),
-        key_clock: None,
     };
 }
 
@@ -65,14 +62,14 @@ impl Expiry {
     /// Records the deadlines that the write at `index` may set. Returns their number.
     pub(in crate::group) fn record_write(
         &mut self,
+        clock: &LogClock,
         state: &State,
         index: LogIndex,
         at: (Slot, LogTime),
         write: &Command<'_>,
     ) -> usize {
         let len_before = self.deadlines_in_order.len();
-        self.key_clock = KeyClock::of_tick(write).or(self.key_clock);
-        let at = (at.0, self.key_clock(state).key_time(at.1));
+        let at = (at.0, clock.key_clock(state).key_time(at.1));
         state.visit_deadlines(at, &write.executed(), |key, deadline| {
             let deadline = (digest_of_key(key), deadline, index);
             while self.minima.pop_back_if(|last| last.1 >= deadline.1).is_some() {}
@@ -80,15 +77,6 @@ impl Expiry {
             self.deadlines_in_order.push_back(deadline);
         });
         self.deadlines_in_order.len() - len_before
-    }
-
-    pub(in crate::group) fn record_key_clock(&mut self, clock: KeyClock) {
-        self.key_clock = Some(clock);
-    }
-
-    #[inline]
-    pub(in crate::group) fn key_clock(&self, state: &State) -> KeyClock {
-        self.key_clock.unwrap_or(state.key_clock())
     }
 
     /// Forgets the entries through `applied`.
@@ -133,7 +121,9 @@ impl Leading<'_> {
     #[inline(always)]
     pub(in crate::group) fn may_have_overdue(&self, now: Instant) -> bool {
         let state = &self.replica.state;
-        let is_overdue = |key_time: LogTime| key_time <= self.key_clock().key_time(self.leader.log_time(now));
+        let is_overdue = |key_time: LogTime| {
+            key_time <= self.leader.clock.key_clock(&self.replica.state).key_time(self.leader.clock.log_time(now))
+        };
         self.leader.expiry.earliest().is_some_and(is_overdue)
             || state.next_deadline().is_some_and(|due| is_overdue(state.key_clock().key_time(due)))
     }
@@ -180,17 +170,17 @@ impl Leading<'_> {
         }
         let body = [&bytes[..]];
         let entry = NewEntry::command(slot, &body, 0);
-        let index = self.append(shared, now, &entry)?.index;
-        let at = (slot, self.leader.log_time(now));
-        self.leader.expiry.record_write(&self.replica.state, index, at, &command);
+        let index = self.appender(shared, now).append(&entry)?.index;
+        let at = (slot, self.leader.clock.log_time(now));
+        self.leader.expiry.record_write(&self.leader.clock, &self.replica.state, index, at, &command);
         shared.eviction.uses.record_command(&command);
         Ok(index)
     }
 
     /// Returns the ends of everything overdue that `command` names.
     pub(super) fn overdue_ends(&mut self, now: Instant, slot: Slot, command: &Command<'_>) -> Vec<End> {
-        let (state, time, command) = (&self.replica.state, self.leader.log_time(now), command.executed());
-        let key_time = self.key_clock().key_time(time);
+        let (state, time, command) = (&self.replica.state, self.leader.clock.log_time(now), command.executed());
+        let key_time = self.leader.clock.key_clock(&self.replica.state).key_time(time);
         // The state does not know of the downtime until the VIEW is applied.
         let aged = state.key_clock().log_time(key_time);
         self.leader.expiry.index_overdue(key_time);
@@ -214,7 +204,7 @@ impl Leading<'_> {
         let is_query = !command.op.is_write() && Call::arguments_of(&command).is_some();
         if is_query || !self.leader.replication.is_adopted() {
             // An outage delays no absolute timer.
-            let time = if Call::arguments_of(&command).is_some() { time } else { self.leader.holder_time(now) };
+            let time = if Call::arguments_of(&command).is_some() { time } else { self.leader.clock.holder_time(now) };
             let at = SweepTime { time, lease_time: self.leader.lease_time(now) };
             state.end_overdue_records((slot, at), &command, end);
         }
@@ -228,7 +218,7 @@ impl Leading<'_> {
         }
         let body = [&end.1[..]];
         let entry = NewEntry::command(end.0, &body, 0);
-        let index = self.append(shared, now, &entry)?.index;
+        let index = self.appender(shared, now).append(&entry)?.index;
         self.leader.expiry.ends.insert(end.clone(), index);
         self.leader.expiry.ends_in_order.push_back((index, end));
         Ok(index)

@@ -80,7 +80,7 @@ impl Group {
             held_up.queue.push_back(Place { key, slot, after, arrived: now, bytes: command.len() });
             held_up.bytes += command.len();
             held_up.since.get_or_insert(now);
-            leader.record_delay(&self.replica.state, now, key, request);
+            leader.clock.record_delay(&self.replica.state, now, key, request);
         }
         may_wait
     }

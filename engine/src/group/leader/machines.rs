@@ -73,7 +73,7 @@ impl Leading<'_> {
     /// the downtime in a new leader's VIEW. Until then the state cannot tell which absolute timers are due.
     pub(super) fn awaited_clock(&self, inner: &Command<'_>) -> Option<LogIndex> {
         let (state, last) = (&self.replica.state, self.replica.log.last());
-        if self.key_clock() == state.key_clock() || last <= self.replica.applied.index {
+        if self.leader.clock.key_clock(&self.replica.state) == state.key_clock() || last <= self.replica.applied.index {
             return None;
         }
         Call::arguments_of(inner)?;
@@ -84,13 +84,13 @@ impl Leading<'_> {
     /// Returns the backlog of the instance that a command calls or queries, if it has one.
     pub(super) fn timer_backlog<'a>(&self, now: Instant, slot: Slot, inner: &Command<'a>) -> Option<TimerBacklog<'a>> {
         Call::arguments_of(inner)?;
-        self.replica.state.module::<Instances>().timer_backlog(slot, inner.key, self.leader.log_time(now))
+        self.replica.state.module::<Instances>().timer_backlog(slot, inner.key, self.leader.clock.log_time(now))
     }
 
     /// Returns the time of the entries for a request that arrived at `since`. Behind a backlog that is the time of the last
     /// entry, unless the request came later.
     pub(super) fn call_time(&self, now: Instant, since: Instant, slot: Slot, inner: &Command<'_>) -> Instant {
-        let stamped_at = self.timer_backlog(now, slot, inner).and_then(|_| self.leader.instant_of(self.leader.stamped));
+        let stamped_at = self.timer_backlog(now, slot, inner).and_then(|_| self.leader.clock.stamped_at());
         stamped_at.filter(|at| (since..now).contains(at)).unwrap_or(now)
     }
 
@@ -156,7 +156,7 @@ impl Leading<'_> {
             Admission::Block(growth) => (growth, BLOCKED, None),
             Admission::Reject(obstacle) => return Ok(self.answer_obstacle(shared, request.token, &obstacle)),
         };
-        if self.log_wall_clock(shared, now).is_err() {
+        if self.appender(shared, now).log_wall_clock().is_err() {
             return Ok(Submitted::LogFull);
         }
         let version = (write.stamp(version, shared.feature_version) | mark).to_le_bytes();

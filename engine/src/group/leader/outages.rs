@@ -3,7 +3,7 @@
 //! In a failover, logged time goes on from the last entry, and the [key clock](crate::machine::keys::key_clock) counts
 //! the gap as downtime. A leader that stays in office does the same when its thread misses an alarm, or when one of
 //! these makes no progress: commits, the confirmation of unlogged renewals, its queue of evaluated requests, or the
-//! acceptance of requests. So it does when a backlog makes it reach one of the [time limits](super::time_limits).
+//! acceptance of requests. So it does when a backlog makes it reach one of the [time limits](time_limits).
 //!
 //! It skips the outage before it appends the next entry, with a tick that adds the same amount to the downtime. Keys
 //! and wall time therefore never stand still, and a successor inherits the result. While the key clock is not set, the
@@ -20,21 +20,25 @@
 //! Only groups with leases, waiting requests or held events take part. An outage adds at most one tick
 //! for each other entry or renewal, and one at its end.
 
+mod clock;
+mod time_limits;
+
 use core::time::Duration;
 
-use super::time_limits::TimeLimits;
-use super::{Leader, NewEntry};
-use crate::base::ids::{EntryId, LogIndex, Slot};
+use super::replication::Replication;
+use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::{Instant, LogTime, earlier, nanos};
+use crate::config::Settings;
+use crate::group::Request;
 use crate::group::waiting::WaiterKey;
-use crate::group::{Group, Leading, Request, Shared};
 use crate::machine::command::{Command, Op};
-use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::leases::lease::LeaseVerb;
 use crate::machine::pending::PendingVerb;
 use crate::machine::state::State;
-use crate::protocol::entry::EntryKind;
-use crate::storage::log::LogFull;
+use crate::storage::replica::Replica;
+use time_limits::TimeLimits;
+
+pub(in crate::group) use clock::LogClock;
 
 /// A delay of up to this long, plus two round trips, is ordinary latency.
 const COUNTED: Duration = Duration::from_millis(50);
@@ -43,7 +47,7 @@ const RETRY_WITHIN: Duration = Duration::from_secs(1);
 
 /// Decides which of a leader's time is an outage.
 #[derive(Clone, Debug, Hash)]
-pub(in crate::group) struct Outages {
+struct Outages {
     /// The group is in an outage after this instant.
     due: Instant,
     /// `None` while no deadline depends on a client.
@@ -70,46 +74,11 @@ struct Tracking {
 type WaitProgress = [Option<u64>; 4];
 
 impl Outages {
-    pub(super) const NONE: Self = Self { due: Instant(u64::MAX), tracking: None };
-
-    /// Records a write at `index`, of this slot and time. One that sets a deadline needs protection before it is applied.
-    #[inline]
-    pub(in crate::group) fn record_write(
-        &mut self,
-        state: &State,
-        index: LogIndex,
-        (slot, time): (Slot, LogTime),
-        write: &Command<'_>,
-    ) {
-        let write = write.executed();
-        if matches!(write.op, Op::Lease | Op::LeaseRenew | Op::Pending) {
-            let tracking = self.tracking.get_or_insert_default();
-            (tracking.expected, tracking.refuses_until) = (index, Instant(0));
-            // This is progress, even if the same turn refuses the next request (I2).
-            let [.., acceptance] = &mut tracking.waits;
-            *acceptance = None;
-            if let Some(ttl_ns) = state.renewed_for(slot, &write) {
-                tracking.limits.add_entry(index, time.after((ttl_ns / 2).max(nanos(COUNTED))));
-            }
-        }
-    }
-
-    /// Records that the group takes no renewal until `until`, unless it appends one before.
-    pub(super) fn record_refusal(&mut self, until: Instant) {
-        if let Some(tracking) = &mut self.tracking {
-            tracking.refuses_until = tracking.refuses_until.max(until);
-        }
-    }
-
-    /// Whether there is an outage to skip.
-    #[inline(always)]
-    pub(super) fn is_due(&self, now: Instant) -> bool {
-        now > self.due
-    }
+    const NONE: Self = Self { due: Instant(u64::MAX), tracking: None };
 
     /// Returns the last instant up to `now` that counts toward logged time.
     fn counted_until(&self, now: Instant) -> Instant {
-        self.tracking.as_ref().filter(|_| self.is_due(now)).map_or(now, |tracking| tracking.stop)
+        self.tracking.as_ref().filter(|_| now > self.due).map_or(now, |tracking| tracking.stop)
     }
 
     /// Records the current progress, and returns when the oldest wait last made any.
@@ -133,187 +102,169 @@ struct Horizon {
     due: Instant,
 }
 
-impl Leader {
+/// What a leader knows, at the end of a turn, of the things that can delay a renewal.
+#[derive(Clone, Copy)]
+pub(super) struct Delays<'a> {
+    pub(super) replica: &'a Replica,
+    pub(super) replication: &'a Replication,
+    /// When the first queued request arrived, if later writes have to wait for it.
+    pub(super) blocked_since: Option<Instant>,
+}
+
+impl LogClock {
+    /// Records a write at `index`, of this slot and time. One that sets a deadline needs protection before it is applied.
+    #[inline]
+    pub(in crate::group) fn record_write(
+        &mut self,
+        state: &State,
+        index: LogIndex,
+        (slot, time): (Slot, LogTime),
+        write: &Command<'_>,
+    ) {
+        let write = write.executed();
+        if matches!(write.op, Op::Lease | Op::LeaseRenew | Op::Pending) {
+            let tracking = self.outages.tracking.get_or_insert_default();
+            (tracking.expected, tracking.refuses_until) = (index, Instant(0));
+            // This is progress, even if the same turn refuses the next request (I2).
+            let [.., acceptance] = &mut tracking.waits;
+            *acceptance = None;
+            if let Some(ttl_ns) = state.renewed_for(slot, &write) {
+                tracking.limits.add_entry(index, time.after((ttl_ns / 2).max(nanos(COUNTED))));
+            }
+        }
+    }
+
+    /// Records that the group takes no renewal until `until`, unless it appends one before.
+    pub(in crate::group) fn record_refusal(&mut self, until: Instant) {
+        if let Some(tracking) = &mut self.outages.tracking {
+            tracking.refuses_until = tracking.refuses_until.max(until);
+        }
+    }
+
+    /// Records the write that this leader has appended last.
+    #[inline]
+    pub(super) fn record_appended(&mut self, replica: &Replica, slot: Slot, write: &Command<'_>) {
+        self.record_write(&replica.state, replica.log.last(), (slot, self.stamped), write);
+    }
+
+    /// Keeps a request that was refused with `OVERLOAD` from costing its client a lease or a deadline.
+    ///
+    /// A renewal counts as an unlogged one, which leaves other holders' leases running. Where that is not possible, the
+    /// group is in an outage until the client has had time to retry.
+    pub(in crate::group) fn record_overload(&mut self, state: &mut State, now: Instant, request: &Request<'_>) {
+        let Ok(command) = Command::decode(request.command) else { return };
+        let (write, time) = (command.executed(), self.holder_time(now));
+        let holder = if write.op == Op::LeaseRenew {
+            Some(write.value.to_vec())
+        } else if write.op == Op::Lease && LeaseVerb::of(&write) == Some(LeaseVerb::KeepAlive) {
+            state.proven_holder(request.slot, &command)
+        } else {
+            None
+        };
+        let is_lost = match holder {
+            Some(holder) => state.renew(time, &holder).is_none(),
+            None => write.op == Op::Pending && PendingVerb::of(&write) == Some(PendingVerb::Confirm),
+        };
+        if is_lost {
+            self.record_refusal(now.saturating_add(RETRY_WITHIN));
+        }
+    }
+
     /// Returns the logged time at `now` as it will be once the current outage is skipped.
-    pub(super) fn holder_time(&self, now: Instant) -> LogTime {
+    pub(in crate::group) fn holder_time(&self, now: Instant) -> LogTime {
         self.log_time(self.outages.counted_until(now))
     }
 
-    /// Returns the time by which leases end. A renewal may be among the requests that are queued or held up, and is in
-    /// time if it arrived in time.
-    pub(super) fn lease_time(&self, now: Instant) -> LogTime {
-        let time = self.holder_time(now);
-        let held_up_since = self.held_up.as_ref().and_then(|held_up| held_up.since());
-        earlier(self.evaluations.backlog_since(), held_up_since).map_or(time, |since| time.min(self.time_at(since)))
-    }
-
     /// Records a request that waits before it is appended. A confirmation that has arrived in time stays in time.
-    pub(super) fn record_delay(&mut self, state: &State, now: Instant, key: WaiterKey, request: &Request<'_>) {
+    pub(in crate::group) fn record_delay(
+        &mut self,
+        state: &State,
+        now: Instant,
+        key: WaiterKey,
+        request: &Request<'_>,
+    ) {
         let Ok(command) = Command::decode(request.command) else { return };
         let deadline = state.confirmation_deadline(request.slot, &command.executed());
         if let Some(deadline) = deadline.filter(|deadline| self.holder_time(now) < *deadline) {
             self.outages.tracking.get_or_insert_default().limits.add_request(key, LogTime(deadline.0 - 1));
         }
     }
-}
 
-impl Leading<'_> {
-    /// Skips an outage that is over, and decides when the next would begin. Call it at the end of each turn.
+    /// Whether there is an outage to skip.
+    #[inline(always)]
+    pub(super) fn has_outage(&self, now: Instant) -> bool {
+        now > self.outages.due
+    }
+
+    /// Sets logged time back to the start of the outage. Returns by how many nanoseconds.
+    pub(super) fn skip_outage(&mut self, now: Instant) -> u64 {
+        let skipped_ns = self.log_time(now).0.saturating_sub(self.holder_time(now).0);
+        self.began = self.began.map(|(at, base)| (Instant(at.0.saturating_add(skipped_ns)), base));
+        self.outages.expect_progress(Horizon { stop: now, due: now });
+        skipped_ns
+    }
+
+    /// Whether a deadline depends on a client, so that outages must be tracked. Stops tracking them otherwise.
     #[inline]
-    pub(super) fn review_outages(&mut self, shared: &mut Shared, now: Instant) {
-        if self.leader.outages.tracking.is_some() || self.replica.state.awaits_clients() {
-            self.track_outages(shared, now);
-        }
-    }
-
-    /// Skips the current outage, if there is one. Call it before predicting the index of an entry or changing the key
-    /// clock.
-    #[inline]
-    pub(super) fn log_outage(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        if self.leader.outages.is_due(now) {
-            self.skip_outage(shared, now, EntryKind::Command)?;
-        }
-        Ok(())
-    }
-
-    /// Skips the current outage ahead of `entry`. That is not possible ahead of an epoch's first entry, or of a new key
-    /// clock.
-    #[cold]
-    pub(super) fn log_outage_before(
-        &mut self,
-        shared: &mut Shared,
-        now: Instant,
-        entry: &NewEntry<'_>,
-    ) -> Result<(), LogFull> {
-        let sets_clock =
-            matches!(entry.body, [body] if Command::decode(body).is_ok_and(|it| KeyClock::of_tick(&it).is_some()));
-        if entry.kind == EntryKind::View || sets_clock { Ok(()) } else { self.log_outage(shared, now) }
-    }
-
-    /// Sets logged time back to the start of the outage. Returns the entry of this `kind` that keeps key time, if that
-    /// needs one.
-    ///
-    /// # Errors
-    /// The log is full, and nothing has changed.
-    #[cold]
-    pub(super) fn skip_outage(
-        &mut self,
-        shared: &mut Shared,
-        now: Instant,
-        kind: EntryKind,
-    ) -> Result<Option<EntryId>, LogFull> {
-        let skipped_ns = self.leader.log_time(now).0.saturating_sub(self.leader.holder_time(now).0);
-        let (began, outages, before) = (self.leader.began, self.leader.outages.clone(), self.key_clock());
-        self.leader.began = began.map(|(at, base)| (Instant(at.0.saturating_add(skipped_ns)), base));
-        self.leader.outages.expect_progress(Horizon { stop: now, due: now });
-        if skipped_ns == 0 || !before.is_set() {
-            return Ok(None);
-        }
-        let clock = before.advanced_by(skipped_ns);
-        let tick = clock.tick(before);
-        let entry = NewEntry { kind, slot: self.config.slots.first, body: &[&tick], growth: 0 };
-        let appended = self.append(shared, now, &entry);
-        if appended.is_ok() {
-            self.leader.expiry.record_key_clock(clock);
-        } else {
-            (self.leader.began, self.leader.outages) = (began, outages);
-        }
-        appended.map(Some)
-    }
-
-    /// Returns by how much the key clock of the applied state is behind that of the last entry.
-    #[inline]
-    pub(in crate::group) fn unapplied_downtime_ns(&self) -> u64 {
-        self.key_clock().since(self.replica.state.key_clock())
-    }
-
-    /// Returns the time at which the applied state answers a read that was accepted at logged time `time`.
-    #[inline]
-    pub(super) fn read_time(&self, now: Instant, time: LogTime, read: &Command<'_>) -> LogTime {
-        let time = if matches!(read.op, Op::LeaseInfo | Op::LeaseList | Op::PendingInfo) {
-            time.min(self.leader.holder_time(now))
-        } else {
-            time.min(self.leader.log_time(now)).after(self.unapplied_downtime_ns())
-        };
-        time.max(self.replica.time)
-    }
-
-    #[inline(never)]
-    fn track_outages(&mut self, shared: &mut Shared, now: Instant) {
-        let expected = self.leader.outages.tracking.as_ref().map_or(LogIndex(0), |tracking| tracking.expected);
-        let is_needed = self.replica.applied.index < expected || self.replica.state.awaits_clients();
+    pub(super) fn review_tracking(&mut self, replica: &Replica) -> bool {
+        let Some(tracking) = &self.outages.tracking else { return replica.state.awaits_clients() };
+        let is_needed = replica.applied.index < tracking.expected || replica.state.awaits_clients();
         if !is_needed {
-            self.leader.outages = Outages::NONE;
-            return;
+            self.outages = Outages::NONE;
         }
-        let counted = COUNTED + 2 * shared.settings.round_trip();
-        let mut waits_since = self.record_waits(now);
-        let limit = self.time_limit();
-        if self.leader.outages.is_due(now) {
-            let is_stalled = waits_since.is_some_and(|since| since.saturating_add(counted) <= now)
-                || limit.is_some_and(|limit| limit <= self.leader.holder_time(now));
-            // A tick would keep the group from draining, or make a script start again.
-            let may_append = !self.leader.replication.is_closing() && !self.leader.evaluations.is_suspended();
-            if is_stalled || !may_append || self.log_outage(shared, now).is_err() {
-                return;
-            }
-            if self.config.write_quorum == 1 {
-                self.advance_commit(shared, now);
-            }
-            waits_since = self.record_waits(now);
-        }
-        let limit = limit.and_then(|limit| self.leader.instant_of(limit));
-        let stop = waits_since.unwrap_or(now).saturating_add(counted);
-        let stop = limit.map_or(stop, |limit| limit.min(stop)).max(now);
-        let deadline = self.replica.state.next_deadline().and_then(|at| self.leader.instant_of(at));
-        let alarm = earlier(deadline, self.leader.next_tick(self.replica)).filter(|_| waits_since.or(limit).is_none());
-        let due = alarm.map_or(stop, |alarm| alarm.saturating_add(counted).max(stop));
-        self.leader.outages.expect_progress(Horizon { stop, due });
-    }
-
-    /// Returns the logged time that must not pass yet.
-    fn time_limit(&mut self) -> Option<LogTime> {
-        let Leader { outages, waiting, .. } = &mut *self.leader;
-        outages.tracking.as_mut()?.limits.earliest(self.replica.applied.index, |key| waiting.get(key).is_some())
+        is_needed
     }
 
     /// Returns when the oldest thing that holds up renewals last made progress.
-    fn record_waits(&mut self, now: Instant) -> Option<Instant> {
-        let (leader, commit) = (&mut *self.leader, self.replica.commit);
-        let is_overloaded = leader.outages.tracking.as_ref().is_some_and(|tracking| now < tracking.refuses_until);
+    pub(super) fn record_waits(&mut self, now: Instant, delays: Delays<'_>) -> Option<Instant> {
+        let Delays { replica, replication, blocked_since } = delays;
+        let is_overloaded = self.outages.tracking.as_ref().is_some_and(|tracking| now < tracking.refuses_until);
         let positions = [
-            (commit < self.replica.log.last()).then_some(commit.0),
-            leader.replication.renewal_awaited_after(),
-            leader.evaluations.blocked_since().map(|since| since.0),
-            (is_overloaded || leader.replication.is_closing() || leader.replication.stuck().is_some()).then_some(0),
+            (replica.commit < replica.log.last()).then_some(replica.commit.0),
+            replication.renewal_awaited_after(),
+            blocked_since.map(|since| since.0),
+            (is_overloaded || replication.is_closing() || replication.stuck().is_some()).then_some(0),
         ];
-        leader.outages.record_progress(now, positions)
+        self.outages.record_progress(now, positions)
+    }
+
+    /// Returns the logged time that must not pass yet.
+    pub(super) fn time_limit(&mut self, applied: LogIndex, is_waiting: impl Fn(WaiterKey) -> bool) -> Option<LogTime> {
+        self.outages.tracking.as_mut()?.limits.earliest(applied, is_waiting)
+    }
+
+    /// Whether the current outage goes on.
+    pub(super) fn is_stalled(
+        &self,
+        settings: &Settings,
+        now: Instant,
+        waits_since: Option<Instant>,
+        limit: Option<LogTime>,
+    ) -> bool {
+        waits_since.is_some_and(|since| since.saturating_add(counted(settings)) <= now)
+            || limit.is_some_and(|limit| limit <= self.holder_time(now))
+    }
+
+    /// Decides when the next outage would begin.
+    pub(super) fn plan_outage(
+        &mut self,
+        settings: &Settings,
+        replica: &Replica,
+        now: Instant,
+        waits_since: Option<Instant>,
+        limit: Option<LogTime>,
+    ) {
+        let (counted, limit) = (counted(settings), limit.and_then(|limit| self.instant_of(limit)));
+        let stop = waits_since.unwrap_or(now).saturating_add(counted);
+        let stop = limit.map_or(stop, |limit| limit.min(stop)).max(now);
+        let deadline = replica.state.next_deadline().and_then(|at| self.instant_of(at));
+        let alarm = earlier(deadline, self.next_tick(replica)).filter(|_| waits_since.or(limit).is_none());
+        let due = alarm.map_or(stop, |alarm| alarm.saturating_add(counted).max(stop));
+        self.outages.expect_progress(Horizon { stop, due });
     }
 }
 
-impl Group {
-    /// Keeps a request that was refused with `OVERLOAD` from costing its client a lease or a deadline.
-    ///
-    /// A renewal counts as an unlogged one, which leaves other holders' leases running. Where that is not possible, the
-    /// group is in an outage until the client has had time to retry.
-    #[cold]
-    pub(crate) fn record_overload(&mut self, now: Instant, request: &Request<'_>) {
-        let Some(Leading { leader, replica, .. }) = self.leading() else { return };
-        let Ok(command) = Command::decode(request.command) else { return };
-        let (write, time) = (command.executed(), leader.holder_time(now));
-        let holder = if write.op == Op::LeaseRenew {
-            Some(write.value.to_vec())
-        } else if write.op == Op::Lease && LeaseVerb::of(&write) == Some(LeaseVerb::KeepAlive) {
-            replica.state.proven_holder(request.slot, &command)
-        } else {
-            None
-        };
-        let is_lost = match holder {
-            Some(holder) => replica.state.renew(time, &holder).is_none(),
-            None => write.op == Op::Pending && PendingVerb::of(&write) == Some(PendingVerb::Confirm),
-        };
-        if is_lost {
-            leader.outages.record_refusal(now.saturating_add(RETRY_WITHIN));
-        }
-    }
+/// Returns how much of each outage counts (I2).
+fn counted(settings: &Settings) -> Duration {
+    COUNTED + 2 * settings.round_trip()
 }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::append::Uncommitted;
+use super::uncommitted::Uncommitted;
 use crate::base::ids::LogIndex;
 use crate::machine::carried::Carried;
 use crate::machine::collections::stated_len;

@@ -34,7 +34,7 @@ impl Leading<'_> {
         }
         let (get, id, mut value) = (Command::new(Op::Get, key), self.replica.applied, Vec::new());
         AnswerSink::bounded(&mut value, shared.settings.answer_bytes_max, |answer| {
-            self.replica.state.read(self.leader.log_time(now), &get, answer);
+            self.replica.state.read(self.leader.clock.log_time(now), &get, answer);
         });
         let is_coherent = level == Level::Coherent && self.is_ahead(shared, &get);
         let held_bytes = self.leader.coherence.held_bytes;

@@ -56,7 +56,7 @@ impl Leading<'_> {
                 Step::Done
             }
             WriteDecision::Park => {
-                let time = self.leader.log_time(now);
+                let time = self.leader.clock.log_time(now);
                 self.park_miss(shared, (now, time), (request.token, request.level), (command, Rank::Free));
                 Step::Done
             }
@@ -79,10 +79,10 @@ impl Leading<'_> {
         if shared.read_through.is_enabled()
             && let Some(mut pass) = Pinning::of(&shared.read_through, command)
         {
-            self.log_outage(shared, now)?;
+            self.appender(shared, now).log_outage()?;
             if shared.read_through.has_expiring_rows() {
                 // Without the key clock, a row would lose a deadline for which the write states no Unix time.
-                self.log_wall_clock(shared, now)?;
+                self.appender(shared, now).log_wall_clock()?;
             }
             self.append_pass(shared, now, &mut |it| it.own.next_pin(it.cpu, &it.facts, &mut pass))?;
         }
@@ -210,7 +210,7 @@ impl Leading<'_> {
     }
 
     fn append_decided(&mut self, shared: &mut Shared, now: Instant, append: Append) -> Result<(), LogFull> {
-        self.append(shared, now, &NewEntry::command(append.slot(), &[append.entry().as_bytes()], 0))?;
+        self.appender(shared, now).append(&NewEntry::command(append.slot(), &[append.entry().as_bytes()], 0))?;
         let Parts { own, cpu, facts, .. } = self.read_through(shared, now);
         own.on_appended(cpu, &facts, append);
         Ok(())
@@ -226,13 +226,15 @@ impl Leading<'_> {
             let Some(row) = own.take_row(&facts) else { return Ok(()) };
             let (command, body) = (row.entry().command(), [row.entry().as_bytes()]);
             match self.check_entry_room(shared, &command) {
-                Ok(growth) => match self.append(shared, now, &NewEntry::command(slot_of(command.key), &body, growth)) {
-                    Ok(id) => self.leader.read_through.on_row_appended(row, id.index),
-                    Err(full) => {
-                        self.leader.read_through.put_back(row);
-                        return Err(full);
+                Ok(growth) => {
+                    match self.appender(shared, now).append(&NewEntry::command(slot_of(command.key), &body, growth)) {
+                        Ok(id) => self.leader.read_through.on_row_appended(row, id.index),
+                        Err(full) => {
+                            self.leader.read_through.put_back(row);
+                            return Err(full);
+                        }
                     }
-                },
+                }
                 Err(refusal) => {
                     self.ask_for_row(shared, &command);
                     let Parts { own, facts, .. } = self.read_through(shared, now);

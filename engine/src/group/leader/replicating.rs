@@ -156,11 +156,11 @@ impl Leading<'_> {
     /// Renews all leases of a holder. Returns whether it does: if not, that takes an entry.
     pub(in crate::group) fn renew(&mut self, shared: &mut Shared, now: Instant, token: Token, holder: &[u8]) -> bool {
         // An adopted entry that is not applied yet may end one of the leases.
-        if !self.leader.replication.may_read(self.replica.commit) || self.log_outage(shared, now).is_err() {
+        if !self.leader.replication.may_read(self.replica.commit) || self.appender(shared, now).log_outage().is_err() {
             return false;
         }
         self.replicator().make_room_for_renewal(now);
-        let time = self.leader.log_time(now);
+        let time = self.leader.clock.log_time(now);
         let Some((number, count)) = self.replica.state.renew(time, holder) else { return false };
         let waiter = Waiter::new(Kind::Renewal, token, shared.deadline(now));
         let key = self.admit(shared, waiter);

@@ -31,6 +31,7 @@ use crate::machine::custom::{SnapshotPart, Versioned};
 use crate::machine::extension::quorum::QuorumCommand;
 use crate::machine::extension::{self, transaction};
 use crate::machine::proposed;
+use crate::protocol::serial::Serial;
 use crate::storage::log::LogFull;
 use crate::storage::replica::{Replica, WatchScan};
 use crate::util::sync::pool::Pool;
@@ -359,8 +360,7 @@ impl Leading<'_> {
         if self.append_request(shared, now, (request, &command), &entry).is_err() {
             return Ok(Submitted::LogFull);
         }
-        let at = (request.slot, self.leader.stamped);
-        self.leader.outages.record_write(&self.replica.state, self.replica.log.last(), at, &command);
+        self.leader.clock.record_appended(self.replica, request.slot, &command);
         if pads {
             let Leader { paddings, uncommitted, .. } = &mut *self.leader;
             paddings.record(uncommitted, [applied, self.replica.log.last()], &command);
@@ -385,8 +385,9 @@ impl Leading<'_> {
         // Log memory is never cached. This arrives while other groups are served.
         self.replica.log.prefetch_for_append(&shared.pool);
         if command.may_set_deadline() {
-            let at = (request.slot, self.leader.log_time(now));
-            let count = self.leader.expiry.record_write(&self.replica.state, id.index, at, command);
+            let at = (request.slot, self.leader.clock.log_time(now));
+            self.leader.clock.record_tick(command);
+            let count = self.leader.expiry.record_write(&self.leader.clock, &self.replica.state, id.index, at, command);
             self.leader.record_deadlines(count);
         }
         Ok(())
@@ -424,9 +425,9 @@ impl Leading<'_> {
         command: &Command<'_>,
     ) -> Result<Submitted, Refusal> {
         // The database gets the row before the key has its deadline. For read-through keys, `pin_keys` sets the clock.
-        if self.lacks_key_clock(request.slot, command)
+        if self.leader.clock.lacks_key_clock(self.replica, request.slot, command)
             && !shared.read_through.concerns(command)
-            && self.log_wall_clock(shared, now).is_err()
+            && self.appender(shared, now).log_wall_clock().is_err()
         {
             return Ok(Submitted::LogFull);
         }
@@ -471,14 +472,14 @@ impl Leading<'_> {
         // It follows its connection's requests in flight, and those may miss.
         let follows_misses = request.after > after && shared.read_through.is_enabled();
         if may_read && (is_leased || confirms_itself()) && after <= self.replica.applied.index && !follows_misses {
-            self.answer_read(shared, (now, self.leader.log_time(now)), request.token, command, request.level);
+            self.answer_read(shared, (now, self.leader.clock.log_time(now)), request.token, command, request.level);
             return Ok(Submitted::Taken);
         }
         self.check_quorum(shared)?;
         shared.waiting.check(Limit::All)?;
         let command = self.leader.waiting.reads().copy(request.command);
         let waiter = Waiter::new(Kind::Read, request.token, shared.deadline(now)).with_command(command, request.level);
-        let (key, time) = (self.admit(shared, waiter), self.leader.log_time(now));
+        let (key, time) = (self.admit(shared, waiter), self.leader.clock.log_time(now));
         self.leader.waiting.reads().push(WaitingRead { key, after, since: now, time, follows_misses });
         Ok(Submitted::Taken)
     }
@@ -487,7 +488,7 @@ impl Leading<'_> {
     pub(in crate::group) fn defer_read(&mut self, shared: &mut Shared, now: Instant, woken: Waiter) {
         let waiter =
             Waiter::new(Kind::Read, woken.token, shared.deadline(now)).with_command(woken.command, woken.level);
-        let (key, time) = (self.admit(shared, waiter), self.leader.log_time(now));
+        let (key, time) = (self.admit(shared, waiter), self.leader.clock.log_time(now));
         let read = WaitingRead { key, after: LogIndex(0), since: now, time, follows_misses: false };
         self.leader.waiting.reads().push(read);
         self.leader.has_ready_reads = true;
@@ -519,7 +520,8 @@ impl Leading<'_> {
         // one's. So do listings, which skip expired items.
         let is_logged =
             matches!(command.op, Op::RequestInfo | Op::Scan | Op::Keys | Op::Count | Op::RandomKey | Op::PendingList);
-        let time = if is_logged { self.replica.time } else { self.read_time(now, time, command) };
+        let time =
+            if is_logged { self.replica.time } else { self.leader.clock.read_time(self.replica, now, time, command) };
         if planted::is(planted::common::UNCOMMITTED_READ) && self.answer_uncommitted(shared, token, command) {
             return;
         }
@@ -609,6 +611,34 @@ impl Leading<'_> {
             AnswerSink::into(out).count(count);
             self.replica.applied
         });
+    }
+
+    /// Appends the entry of a request, with its serial if it has one.
+    #[inline(always)]
+    pub(super) fn append_for(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        token: Token,
+        entry: &NewEntry<'_>,
+    ) -> Result<EntryId, LogFull> {
+        let serial = shared.serials.of(token);
+        if serial.is_some() {
+            self.append_serial(shared, now, entry, serial)
+        } else {
+            self.appender(shared, now).append(entry)
+        }
+    }
+
+    #[inline(never)]
+    fn append_serial(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        entry: &NewEntry<'_>,
+        serial: Serial,
+    ) -> Result<EntryId, LogFull> {
+        self.appender(shared, now).append_serial(entry, serial)
     }
 }
 

@@ -66,8 +66,8 @@ impl Leader {
     /// Returns when the alarm must sweep the group, or queue it.
     #[inline(always)]
     pub(super) fn next_sweep(&self, replica: &Replica) -> Option<Instant> {
-        let due = replica.state.next_deadline().and_then(|at| self.instant_of(at));
-        let at = earlier(due, self.next_tick(replica))?;
+        let due = replica.state.next_deadline().and_then(|at| self.clock.instant_of(at));
+        let at = earlier(due, self.clock.next_tick(replica))?;
         let is_held = self.expiring > replica.applied.index
             || self.sweep == Sweep::Queued
             || self.replication.is_closing()
@@ -96,7 +96,7 @@ impl Leading<'_> {
     /// # Errors
     /// The log has no room for one of them.
     pub(super) fn end_due(&mut self, shared: &mut Shared, now: Instant, len_max: usize) -> Result<(), LogFull> {
-        let time = self.leader.log_time(now);
+        let time = self.leader.clock.log_time(now);
         if self.leader.replication.is_closing()
             || self.replica.state.is_mid_entry()
             || self.leader.replication.is_adopted()
@@ -104,7 +104,7 @@ impl Leading<'_> {
             return Ok(());
         }
         let is_in_flight = self.leader.expiring > self.replica.applied.index;
-        let is_silent = self.leader.next_tick(self.replica).is_some_and(|at| at <= now);
+        let is_silent = self.leader.clock.next_tick(self.replica).is_some_and(|at| at <= now);
         let has_due = self.replica.state.next_deadline().is_some_and(|at| at <= time);
         if is_in_flight || !(is_silent || has_due) || self.leader.evaluations.is_suspended() {
             return Ok(());
@@ -112,14 +112,14 @@ impl Leading<'_> {
         self.append_ends(shared, now, len_max).inspect_err(|_| {
             // Back off, in case no log space can be freed.
             self.leader.expire_from = now.saturating_add(RETRY_AFTER);
-            self.leader.outages.record_refusal(now.saturating_add(4 * RETRY_AFTER));
+            self.leader.clock.record_refusal(now.saturating_add(4 * RETRY_AFTER));
         })
     }
 
     fn append_ends(&mut self, shared: &mut Shared, now: Instant, len_max: usize) -> Result<(), LogFull> {
-        let is_silent = self.leader.next_tick(self.replica).is_some_and(|at| at <= now);
-        self.log_outage(shared, now)?;
-        let at = SweepTime { time: self.leader.log_time(now), lease_time: self.leader.lease_time(now) };
+        let is_silent = self.leader.clock.next_tick(self.replica).is_some_and(|at| at <= now);
+        self.appender(shared, now).log_outage()?;
+        let at = SweepTime { time: self.leader.clock.log_time(now), lease_time: self.leader.lease_time(now) };
         let mut commands = Vec::new();
         self.replica.state.ends_due_at(at, len_max, |slot, command| {
             let mut bytes = Vec::new();

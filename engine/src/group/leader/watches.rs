@@ -28,7 +28,7 @@ impl Leading<'_> {
         request: &Request<'_>,
         command: &Command<'_>,
     ) -> Result<Submitted, Refusal> {
-        if self.check_quorum(shared).is_ok() && self.log_outage(shared, now).is_err() {
+        if self.check_quorum(shared).is_ok() && self.appender(shared, now).log_outage().is_err() {
             return Ok(Submitted::LogFull);
         }
         let (replica, slot, keys) = (&*self.replica, request.slot, command.read_keys().collect::<BTreeSet<_>>());
@@ -53,7 +53,7 @@ impl Leading<'_> {
             Err(_) if all_exist => return self.submit_read(shared, now, request, command),
             checked => checked?,
         }
-        if self.append(shared, now, &NewEntry::command(slot, &[registration.as_bytes()], growth)).is_err() {
+        if self.appender(shared, now).append(&NewEntry::command(slot, &[registration.as_bytes()], growth)).is_err() {
             return Ok(Submitted::LogFull);
         }
         let read = transaction::answering_with(command, seen);

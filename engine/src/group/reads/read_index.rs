@@ -33,8 +33,8 @@ impl Group {
         // Reads that were put off to the next turn came first.
         let may_read = is_leased && leading.leader.replication.may_read(commit) && !leading.leader.has_ready_reads;
         // No single time suits the states before and after a tick that adds downtime.
-        let may_read = may_read && leading.unapplied_downtime_ns() == 0;
-        may_read.then(|| ReadIndex { epoch: leading.epoch(), commit, time: leading.leader.log_time(now) })
+        let may_read = may_read && leading.leader.clock.unapplied_downtime_ns(&leading.replica.state) == 0;
+        may_read.then(|| ReadIndex { epoch: leading.epoch(), commit, time: leading.leader.clock.log_time(now) })
     }
 
     /// Whether the end of the turn has a lease to renew, or a renewal to schedule.

@@ -201,7 +201,6 @@ impl Coherence {
     }
 
     /// Marks entries as coherent even if readers lack them.
-
     pub(in crate::group) fn claim(&mut self, through: LogIndex) {
         self.through = through;
     }

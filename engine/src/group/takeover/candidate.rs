@@ -411,7 +411,7 @@ impl Group {
         let time = self.replica.log.entry(&shared.pool, view.previous()).map_or(self.replica.time, |tail| tail.time());
         // Planted bug 26: the clock of the group jumps.
         let time = if planted::is(planted::common::CLOCK_JUMPS_AT_TAKEOVER) { time.after(200_000_000) } else { time };
-        leader.began = Some((now, time));
+        leader.clock.start(now, time);
         leader.coherence = Coherence::from(view);
         leader.replication.inherit_renewals(self.replica.state.renewals_mut().lead());
         // Effects were admitted by their measured growth. Older entries lack it, and their bound may far exceed all memory.
@@ -433,14 +433,16 @@ impl Group {
                 if pads {
                     leader.paddings.record(&mut leader.uncommitted, [applied, entry.id().index], &write);
                 }
-                leader.outages.record_write(
+                leader.clock.record_write(&self.replica.state, entry.id().index, (entry.slot(), entry.time()), &write);
+                leader.record_inherited_switch(entry.id().index, &write);
+                leader.clock.record_tick(&write);
+                leader.expiry.record_write(
+                    &leader.clock,
                     &self.replica.state,
                     entry.id().index,
                     (entry.slot(), entry.time()),
                     &write,
                 );
-                leader.record_inherited_switch(entry.id().index, &write);
-                leader.expiry.record_write(&self.replica.state, entry.id().index, (entry.slot(), entry.time()), &write);
             }
         });
         let before = core::mem::replace(&mut self.config, config);
@@ -451,7 +453,7 @@ impl Group {
             readers: &mut self.readers,
             leader: &mut leader,
         };
-        if let Err(full) = leading.append_view(shared, now) {
+        if let Err(full) = leading.appender(shared, now).append_view() {
             shared.reserved_bytes -= leader.reserved_bytes();
             self.config = before;
             candidate.wants_room = true;

@@ -75,7 +75,7 @@ impl Leading<'_> {
         update: &News,
     ) -> Result<(), LogFull> {
         let before = self.leader.replication.propose(config, self.replica.log.last().next());
-        if let Err(full) = self.append_view(shared, now) {
+        if let Err(full) = self.appender(shared, now).append_view() {
             self.leader.replication.withdraw(before);
             return Err(full);
         }

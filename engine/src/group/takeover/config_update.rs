@@ -117,7 +117,7 @@ impl Group {
         }
         let base = self.replica.log.last();
         let mut leader = Leader::with_status(Status::Serving { view: base.next() }, shared.is_sync);
-        leader.began = Some((now, self.replica.time));
+        leader.clock.start(now, self.replica.time);
         leader.coherence = Coherence::from(base);
         leader.replication.inherit_renewals(self.replica.state.renewals_mut().lead());
         self.config = update.active.clone();
@@ -128,7 +128,7 @@ impl Group {
             readers: &mut self.readers,
             leader: &mut leader,
         };
-        leading.append_view(shared, now)?;
+        leading.appender(shared, now).append_view()?;
         leading.replicator().set_peers(shared, now, update);
         (self.promise, self.begun) = (update.active.epoch, update.active.epoch);
         self.role = Role::Leader(Box::new(leader));

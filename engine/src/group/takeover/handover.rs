@@ -59,7 +59,7 @@ impl Group {
         if is_idle && (replica.state.tick().is_some() || replica.state.next_deadline().is_some()) {
             let (slot, tick) = (leading.config.slots.first, Command::new(Op::Tick, b"").head());
             // With a full log, the clock loses what it would in a failover.
-            let _ = leading.append(shared, now, &NewEntry::command(slot, &[&tick], 0));
+            let _ = leading.appender(shared, now).append(&NewEntry::command(slot, &[&tick], 0));
         }
     }
 

@@ -71,7 +71,8 @@ impl Leading<'_> {
             // The next request may be suspended before the sweep's job has a turn. If the log is full, the sweep backs off.
             _ = self.end_due(shared, now, DEFAULT_STEPS);
         }
-        let (downtime_ns, last) = (self.unapplied_downtime_ns(), self.replica.log.last());
+        let (downtime_ns, last) =
+            (self.leader.clock.unapplied_downtime_ns(&self.replica.state), self.replica.log.last());
         let evaluations = &mut *self.leader.evaluations;
         evaluations.awaited = Some(LogIndex(0));
         if !batch.drafts.is_empty() && last > self.replica.applied.index {

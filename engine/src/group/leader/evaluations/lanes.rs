@@ -133,7 +133,7 @@ impl Leading<'_> {
         let (order, len, command) = (order_of(shared, waiter), waiter.command.len(), waiter.decoded());
         let classified = Classified::of(&command);
         let callee = self.timer_backlog(now, queued.slot, classified.inner()).map(|_| classified.inner().key.to_vec());
-        let (round, lanes) = (self.leader.log_time(now), &mut self.leader.evaluations.lanes);
+        let (round, lanes) = (self.leader.clock.log_time(now), &mut self.leader.evaluations.lanes);
         let lane = lanes.by_slot.entry(queued.slot).or_insert_with(|| Lane { round, ..Lane::default() });
         lane.instances.extend(callee.filter(|callee| !lane.instances.contains(callee)));
         if classified.inner().op == Op::Lease {
@@ -152,7 +152,10 @@ impl Leading<'_> {
     #[inline(always)]
     pub(in crate::group::leader) fn advance_lanes(&mut self, shared: &mut Shared, now: Instant) {
         if !self.leader.evaluations.lanes.is_empty() {
-            self.release_from_lanes(shared, (!self.leader.replication.is_closing()).then(|| self.leader.log_time(now)));
+            self.release_from_lanes(
+                shared,
+                (!self.leader.replication.is_closing()).then(|| self.leader.clock.log_time(now)),
+            );
         }
     }
 

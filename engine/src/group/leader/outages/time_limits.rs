@@ -1,6 +1,6 @@
 //! The logged times that must not pass while the leader keeps a renewal or a confirmation waiting.
 //!
-//! A group with a backlog makes progress and yet answers late, so its delay is no [outage](super::outages) by itself. It
+//! A group with a backlog makes progress and yet answers late, so its delay is no [outage](super) by itself. It
 //! becomes one when it would harm a client that was in time:
 //!
 //! - A grant or a logged renewal runs from its entry, and the holder renews again after the reply. So at most half of the

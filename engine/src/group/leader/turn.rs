@@ -1,0 +1,169 @@
+//! The order in which a leader's features run, at the end of a turn and when its alarm rings.
+//!
+//! # Time and units
+//! The leader's monotonic clock.
+
+use super::Leader;
+use super::outages::Delays;
+use super::replication::{Status, Turn};
+use crate::base::time::{Instant, LogTime};
+use crate::group::output::Event;
+use crate::group::replication::notices::Urgency;
+use crate::group::waiting::Cause;
+use crate::group::{Leading, Shared};
+use crate::storage::log::LogFull;
+use crate::storage::replica::Replica;
+
+impl Leading<'_> {
+    /// Runs the timeouts and retries that are due.
+    ///
+    /// # Errors
+    /// The log has no room for the group's first entry or the end of a key: the caller makes room and calls again, or leaves
+    /// it for a moment.
+    pub(in crate::group) fn on_alarm(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
+        let lease_use = self.leader.coherence.lease_use(self.readers);
+        self.leader.replication.renew_as_planned(shared, self.config, lease_use, now);
+        if self.leader.replication.take_founding_retry(now) {
+            self.try_found(shared, now)?;
+        }
+        self.time_out_waiters(shared, now);
+        self.leader.replication.retransmit_renewals(now);
+        if self.replicator().review_quorum(shared, now) {
+            self.fail_waiters(shared, Cause::Timeout(now), |rules| rules.ends_on_quorum_loss);
+        }
+        self.replicator().retry_due(shared, now);
+        let called = self.call_again(shared, now);
+        let emitted = self.emit_due(shared, now);
+        self.sweep_or_queue(shared, now)?;
+        self.advance_loads(shared, now)?;
+        called.and(emitted)
+    }
+
+    pub(in crate::group) fn end_turn(&mut self, shared: &mut Shared, now: Instant, position: usize) {
+        if let Status::Founding(_) = *self.leader.replication.status() {
+            let _ = self.try_found(shared, now);
+        }
+        self.anchor_key_clock(shared, now);
+        // Acknowledgements advance the commit index as they arrive, but W = 1 needs none.
+        if self.config.write_quorum == 1 {
+            self.advance_commit(shared, now);
+        }
+        self.leader.replication.note_echoes(self.config, now);
+        self.call_freed(shared, now);
+        self.advance_lanes(shared, now);
+        // If the log is full, the alarm makes room.
+        let _ = self.advance_loads(shared, now);
+        let _ = self.emit_due(shared, now);
+        // Commit the lease requests and events that were just appended.
+        if self.config.write_quorum == 1 {
+            self.advance_commit(shared, now);
+        }
+        if self.leader.clock.review_tracking(self.replica) {
+            self.track_outages(shared, now);
+        }
+        let has_readers = self.has_readers(shared);
+        if has_readers {
+            self.advance_coherent(shared, now);
+        }
+        if self.leader.has_ready_reads || self.leader.waiting.has_reads() {
+            self.serve_reads(shared, now);
+        }
+        if self.leader.wait_queues.has_rechecks() {
+            self.continue_waking(shared, now);
+        }
+        self.end_read_through_turn(shared, now);
+        let awaits_confirmation = self.advance_quorums(shared, now);
+        let wants_lease = self.leader.replication.begin_sending();
+        let urgency = if shared.has_lazy_followers() {
+            // Attached reads add nothing to an append.
+            let waiter_count = shared.waiting.active_count().saturating_sub(self.leader.waiting.attached().len());
+            let turn =
+                Turn { wants_lease, awaits_all: has_readers || self.leader.counts_all_followers(), waiter_count };
+            self.replicator().send_lazily(shared, now, position, turn)
+        } else {
+            let mut replicator = self.replicator();
+            replicator.send_appends(shared, now, position, wants_lease);
+            replicator.has_uninformed_peer().then_some(Urgency::Normal)
+        };
+        if has_readers {
+            self.notify_readers(shared, now);
+        }
+        if self.replica.state.renewals().last() > 0 {
+            self.replicator().spread_renewals(shared, now);
+            self.confirm_renewals(shared);
+        }
+        self.leader.replication.schedule_notice(shared, now, urgency);
+        // A leader without a quorum has no waiters, as it refuses requests, but must still count as waiting.
+        let is_waiting = self.replica.commit < self.replica.log.last()
+            || self.leader.waiting.has_reads()
+            || awaits_confirmation
+            || self.leader.evaluations.len() > 0
+            || self.check_quorum(shared).is_err();
+        self.leader.replication.record_waiting(now, is_waiting);
+    }
+
+    /// Begins to lead if enough members accept this incarnation.
+    ///
+    /// # Errors
+    /// The log has no room for the first entry: an alarm tries again, when the caller can make some.
+    #[cold]
+    pub(super) fn try_found(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
+        let Some(founding) = self.leader.replication.take_founding(self.config) else { return Ok(()) };
+        self.leader.clock.start(now, LogTime(0));
+        match self.appender(shared, now).append_view() {
+            Ok(view) => {
+                self.leader.replication.on_founded(founding, view.index);
+                shared.outputs.notify(Event::Founded { group: self.config.group });
+                self.advance_commit(shared, now);
+            }
+            Err(full) => {
+                self.leader.clock.stop();
+                self.leader.replication.retry_founding(founding, now);
+                return Err(full);
+            }
+        }
+        Ok(())
+    }
+
+    /// Logs the wall clock, if the key clock needs it. If the log is full, a later turn does. So it does during a long script,
+    /// which would otherwise start again after each step of the wall clock, until its request times out.
+    #[inline]
+    fn anchor_key_clock(&mut self, shared: &mut Shared, now: Instant) {
+        let (leader, state) = (&*self.leader, &self.replica.state);
+        let has_deadlines = || state.keys_in_progress().next_deadline().or(leader.expiry.earliest()).is_some();
+        if (leader.clock.key_clock(state).is_set() || has_deadlines())
+            && !leader.replication.is_closing()
+            && !leader.evaluations.is_suspended()
+            && !matches!(leader.replication.status(), Status::Founding(_))
+        {
+            let _ = self.appender(shared, now).log_wall_clock();
+        }
+    }
+
+    /// Skips an [outage](super::outages) that is over, and decides when the next would begin.
+    #[inline(never)]
+    fn track_outages(&mut self, shared: &mut Shared, now: Instant) {
+        let record_waits = |leader: &mut Leader, replica: &Replica| {
+            let blocked_since = leader.evaluations.blocked_since();
+            leader.clock.record_waits(now, Delays { replica, replication: &leader.replication, blocked_since })
+        };
+        let mut waits_since = record_waits(self.leader, self.replica);
+        let Leader { clock, waiting, replication, evaluations, .. } = &mut *self.leader;
+        let limit = clock.time_limit(self.replica.applied.index, |key| waiting.get(key).is_some());
+        if clock.has_outage(now) {
+            // A tick would keep the group from draining, or make a script start again.
+            let may_append = !replication.is_closing() && !evaluations.is_suspended();
+            if clock.is_stalled(&shared.settings, now, waits_since, limit)
+                || !may_append
+                || self.appender(shared, now).log_outage().is_err()
+            {
+                return;
+            }
+            if self.config.write_quorum == 1 {
+                self.advance_commit(shared, now);
+            }
+            waits_since = record_waits(self.leader, self.replica);
+        }
+        self.leader.clock.plan_outage(&shared.settings, self.replica, now, waits_since, limit);
+    }
+}
