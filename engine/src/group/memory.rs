@@ -4,7 +4,7 @@
 //! limits before they append, so a late or wrong report changes no entry's effect.
 
 use super::replication::progress::{Peer, Progress};
-use super::{Group, Leading, Shared};
+use super::{Group, Shared};
 use crate::base::ids::NodeId;
 use crate::base::planted;
 use crate::base::scheduler::Budget;
@@ -141,43 +141,39 @@ impl Shared {
     pub(crate) fn is_resident_full(&self) -> bool {
         self.memory.by_node.get(&self.me.node).is_some_and(|own| own.limit == 0)
     }
-}
 
-impl Leading<'_> {
-    /// Returns the limit for writes to this group.
-    pub(super) fn memory_limit(&self, shared: &Shared) -> usize {
-        let peers = self.leader.replication.peers().iter().filter(|_| !planted::is(planted::FULL_FOLLOWER_IGNORED));
-        shared.memory.of(peers.filter(|peer| limits_writes(peer)).map(|peer| peer.node).chain([shared.me.node]))
+    /// Returns the limit for writes to a group with these peers.
+    pub(super) fn memory_limit(&self, peers: &[Peer]) -> usize {
+        let peers = peers.iter().filter(|_| !planted::is(planted::FULL_FOLLOWER_IGNORED));
+        self.memory.of(peers.filter(|peer| limits_writes(peer)).map(|peer| peer.node).chain([self.me.node]))
     }
 
     /// Returns the resident memory that a large request may take while it runs: this CPU's share of the least that a replica has.
     #[inline]
-    pub(super) fn working_bytes(&self, shared: &Shared) -> usize {
-        if shared.memory.by_node.values().next().is_none() {
+    pub(super) fn working_bytes(&self, peers: &[Peer]) -> usize {
+        if self.memory.by_node.values().next().is_none() {
             return usize::MAX;
         }
-        let nodes = self.leader.replication.peers().iter().filter(|peer| limits_writes(peer)).map(|peer| peer.node);
-        let reports = nodes.chain([shared.me.node]).filter_map(|node| shared.memory.by_node.get(&node));
+        let nodes = peers.iter().filter(|peer| limits_writes(peer)).map(|peer| peer.node);
+        let reports = nodes.chain([self.me.node]).filter_map(|node| self.memory.by_node.get(&node));
         let limit = reports.map(|node| node.limit).fold(usize::MAX, usize::min);
         // A report grants half of what is free.
-        limit.saturating_sub(shared.used_bytes + shared.reserved_bytes).saturating_mul(2)
+        limit.saturating_sub(self.used_bytes + self.reserved_bytes).saturating_mul(2)
     }
 
     /// Returns the limit for writes that [only drain](crate::machine::growth::only_drains) it.
-    pub(super) fn draining_limit(&self, shared: &Shared) -> usize {
-        let MemoryLimits { max, has_overdraft, .. } = shared.memory;
+    pub(super) fn draining_limit(&self, peers: &[Peer]) -> usize {
+        let MemoryLimits { max, has_overdraft, .. } = self.memory;
         let overdraft = (max / OVERDRAFT).max(OVERDRAFT_BYTES_MIN);
-        if has_overdraft { max.saturating_add(overdraft) } else { self.memory_limit(shared) }
+        if has_overdraft { max.saturating_add(overdraft) } else { self.memory_limit(peers) }
     }
 
     /// Returns the limit for requests that add data and only trim or delete, as a queue's producers do. They leave half of the
     /// overdraft to its consumers, and get little if a replica lacks resident memory.
-    pub(super) fn trimming_limit(&self, shared: &Shared) -> usize {
-        let nodes = self.leader.replication.peers().iter().filter(|peer| limits_writes(peer)).map(|peer| peer.node);
-        let reports = nodes.chain([shared.me.node]).filter_map(|node| shared.memory.by_node.get(&node));
-        reports
-            .map(|node| node.trimming_limit)
-            .fold(shared.memory.max.midpoint(self.draining_limit(shared)), usize::min)
+    pub(super) fn trimming_limit(&self, peers: &[Peer]) -> usize {
+        let nodes = peers.iter().filter(|peer| limits_writes(peer)).map(|peer| peer.node);
+        let reports = nodes.chain([self.me.node]).filter_map(|node| self.memory.by_node.get(&node));
+        reports.map(|node| node.trimming_limit).fold(self.memory.max.midpoint(self.draining_limit(peers)), usize::min)
     }
 }
 

@@ -1,33 +1,27 @@
-//! What a leader refuses before it appends: requests that break a limit, and those that there is no room for.
+//! What a leader refuses before it appends: requests that break a limit. [`Room`](super::borrows::Room) refuses those that do not fit.
 //!
 //! Whatever is refused here certainly never happens.
 //!
 //! # Bounds
-//! For each write that is appended and not applied yet the most that it can take is reserved, so what the groups led
-//! here hold stays below the [limits on memory](crate::group::memory) whatever comes together. How long a string becomes by an append of text
+//! How long a string becomes by an append of text
 //! depends on what comes before; that limit is put into the command, and decides when it is applied.
 
-use crate::config::{ENTRY_OVERHEAD_BYTES, LARGE_KEPT_BYTES, Settings};
+use crate::config::{ENTRY_OVERHEAD_BYTES, Settings};
 use crate::group::changes::visit_changes;
-use crate::group::output::{Bottleneck, Refusal};
-use crate::group::waiting::{Limit, RETRY_AFTER};
-use crate::group::{Leading, Shared};
+use crate::group::output::Refusal;
 use crate::machine::carried::Carried;
 use crate::machine::collections::{self, stated_len};
 use crate::machine::command::{Command, Op, items};
 use crate::machine::descriptor::Keys;
 use crate::machine::extension::{evaluation, transaction};
-use crate::machine::growth::{growth_max, only_drains};
 use crate::machine::keys::strings::range_end;
 use crate::machine::versions::Kind;
-use crate::protocol::entry::{BODY_BYTES_MAX, LARGE_BODY_BYTES_MAX, LARGE_COPIES};
+use crate::protocol::entry::LARGE_BODY_BYTES_MAX;
 
 /// The longest command of a large entry, which leaves room for a serial.
 pub(super) const LARGE_COMMAND_BYTES_MAX: usize = LARGE_BODY_BYTES_MAX - ENTRY_OVERHEAD_BYTES;
 /// The ids of a feed tell fewer than a million changes of one entry apart.
 const LARGE_CHANGES_MAX: usize = 900_000;
-const UNCOMMITTED_FULL: Refusal = Refusal::Overload { what: Bottleneck::Uncommitted, retry_after: RETRY_AFTER };
-
 /// Returns the first limit that a command breaks.
 #[inline(always)]
 pub(super) fn broken_limit(settings: &Settings, command: &Command<'_>) -> Option<Refusal> {
@@ -75,117 +69,8 @@ fn find_broken_limit(settings: &Settings, command: &Command<'_>) -> Option<Refus
     refusal.or_else(in_module).or_else(|| stated_len(command).and_then(value))
 }
 
-impl Leading<'_> {
-    /// Whether there is room for a write: returns how many bytes are to be reserved for it.
-    #[inline(always)]
-    pub(in crate::group) fn check_room(&self, shared: &Shared, command: &Command<'_>) -> Result<usize, Refusal> {
-        self.check_room_with(shared, command, 0)
-    }
-
-    /// As [`Leading::check_room`], for a write that may add `declared` bytes more than its descriptor knows.
-    #[inline(always)]
-    pub(super) fn check_room_with(
-        &self,
-        shared: &Shared,
-        command: &Command<'_>,
-        declared: usize,
-    ) -> Result<usize, Refusal> {
-        self.check_room_for(shared, command, growth_max(command), declared)
-    }
-
-    /// As [`Leading::check_room_with`], for a write that is known to add at most `growth` and `declared` bytes.
-    #[inline(always)]
-    pub(super) fn check_room_for(
-        &self,
-        shared: &Shared,
-        command: &Command<'_>,
-        growth: usize,
-        declared: usize,
-    ) -> Result<usize, Refusal> {
-        self.check_quorum(shared)?;
-        shared.waiting.check(Limit::All)?;
-        self.check_bytes(shared, command, growth, declared)
-    }
-
-    /// As [`Leading::check_room`], for an entry that is no request. The requests that need it may have used up the waiter limit.
-    pub(in crate::group) fn check_entry_room(&self, shared: &Shared, command: &Command<'_>) -> Result<usize, Refusal> {
-        self.check_quorum(shared)?;
-        self.check_bytes(shared, command, growth_max(command), 0)
-    }
-
-    #[inline(always)]
-    pub(super) fn check_bytes(
-        &self,
-        shared: &Shared,
-        command: &Command<'_>,
-        growth: usize,
-        declared: usize,
-    ) -> Result<usize, Refusal> {
-        let settings = &shared.settings;
-        let (len, uncommitted_max) = (command.encoded_len(), settings.uncommitted_bytes_max());
-        let body_max = BODY_BYTES_MAX - shared.serials.reserved_bytes();
-        let max = uncommitted_max.min(body_max).min(settings.command_bytes_max());
-        if len > max && !(is_versioned_write(command) && len <= uncommitted_max.min(BODY_BYTES_MAX)) {
-            self.check_large(shared, command, max)?;
-        } else if self.exceeds_share(shared, len) {
-            return Err(UNCOMMITTED_FULL);
-        }
-        let growth = growth + declared;
-        if growth > 0 && shared.used_bytes + shared.reserved_bytes + growth > shared.memory.lowest() {
-            self.check_memory(shared, growth, declared == 0 && only_drains(command))?;
-        }
-        Ok(growth)
-    }
-
-    /// Whether `len` more bytes would exceed the group's share of the log. Large entries lie outside it.
-    #[inline(always)]
-    pub(super) fn exceeds_share(&self, shared: &Shared, len: usize) -> bool {
-        self.leader.uncommitted.exceeds_share(&shared.settings, &shared.pool, self.replica, len)
-    }
-
-    /// Checks a command of more than `regular_max` bytes. Only leaders bound large entries: if followers did, two leaders could
-    /// each wait for the memory that the other's entry holds.
-    #[cold]
-    fn check_large(&self, shared: &Shared, command: &Command<'_>, regular_max: usize) -> Result<(), Refusal> {
-        let proposed = (command.op == Op::Propose).then(|| Command::decode(command.value).ok()).flatten();
-        let write = proposed.unwrap_or(*command).executed();
-        let is_allowed = may_be_large(&write);
-        // The settlement of a proposal must fit too, and may name a longer key.
-        let large_max = LARGE_COMMAND_BYTES_MAX.saturating_sub(proposed.map_or(0, |_| shared.settings.key_bytes_max));
-        let (len, max) = (command.encoded_len(), if is_allowed { large_max } else { regular_max });
-        if len > max {
-            // No waiting would make room for it.
-            return Err(Refusal::CommandTooLarge { len, max });
-        } else if !self.affords_entry(shared, command) {
-            return Err(Refusal::OutOfMemory { used: shared.used_bytes + shared.reserved_bytes, max: 0 });
-        }
-        let is_full = self.exceeds_share(shared, 0) || shared.pool.large_bytes() > 2 * LARGE_KEPT_BYTES;
-        if is_full { Err(UNCOMMITTED_FULL) } else { Ok(()) }
-    }
-
-    /// Whether the replicas have the memory to run a command. A settlement must be logged, since the database has decided.
-    #[cold]
-    pub(super) fn affords_entry(&self, shared: &Shared, command: &Command<'_>) -> bool {
-        let len = command.encoded_len();
-        len <= shared.settings.regular_bytes_max()
-            || command.op == Op::Settle
-            || is_versioned_write(command)
-            || len * LARGE_COPIES <= self.working_bytes(shared)
-    }
-
-    #[cold]
-    pub(super) fn check_memory(&self, shared: &Shared, growth: usize, is_draining: bool) -> Result<(), Refusal> {
-        let used = shared.used_bytes + shared.reserved_bytes;
-        let limit = if is_draining { self.draining_limit(shared) } else { self.memory_limit(shared) };
-        if used + growth <= limit {
-            return Ok(());
-        }
-        Err(Refusal::out_of_memory(used, growth, shared.settings.memory_bytes_max))
-    }
-}
-
 /// Whether a command may have a large entry: it writes only keys, and the feed can number its changes.
-fn may_be_large(command: &Command<'_>) -> bool {
+pub(super) fn may_be_large(command: &Command<'_>) -> bool {
     let writes_keys = command.op.writes_keys()
         || collections::is_write(command)
         || command.is_evaluated()

@@ -4,6 +4,7 @@
 //! before it borrows.
 
 mod appender;
+mod room;
 
 use super::Leader;
 use super::replication::Replicator;
@@ -11,6 +12,7 @@ use crate::base::time::Instant;
 use crate::group::{Leading, Shared};
 
 pub(in crate::group) use appender::{Appender, NewEntry};
+pub(in crate::group) use room::Room;
 
 /// The disjoint borrows of a leader. Take the ones that a call needs.
 pub(super) struct Parts<'a> {
@@ -53,5 +55,11 @@ impl Leading<'_> {
             readers: self.readers,
             coherence,
         }
+    }
+
+    #[inline(always)]
+    pub(super) fn room<'a>(&'a self, shared: &'a Shared) -> Room<'a> {
+        let Leader { replication, uncommitted, paddings, .. } = &*self.leader;
+        Room { replica: self.replica, config: self.config, replication, uncommitted, paddings, shared }
     }
 }

@@ -243,9 +243,9 @@ impl Leading<'_> {
         let admission = match checked.and_then(|()| self.check_streams(shared, callee, streams)) {
             Ok(open_at) => self
                 .growth_with_events(shared, (callee, call), streams, declared)
-                .and_then(|growth| self.check_room_with(shared, call, growth))
+                .and_then(|growth| self.room(shared).check_with(call, growth))
                 .map(|growth| Admission::Run(growth, open_at)),
-            Err(Obstacle::WrongType(_)) => self.check_room(shared, call).map(Admission::Block),
+            Err(Obstacle::WrongType(_)) => self.room(shared).check(call).map(Admission::Block),
             Err(obstacle) => Ok(Admission::Reject(obstacle)),
         };
         if matches!(admission, Ok(Admission::Run(..)))
@@ -253,7 +253,7 @@ impl Leading<'_> {
         {
             return admission;
         }
-        match self.check_room(shared, call) {
+        match self.room(shared).check(call) {
             Ok(_) | Err(Refusal::OutOfMemory { .. }) => Ok(Admission::Block(0)),
             Err(refusal) => Err(refusal),
         }
@@ -308,7 +308,7 @@ impl Leading<'_> {
         }
         let event_bytes = event_bytes(streams, call);
         if declared == 0 {
-            return self.check_memory(shared, event_bytes, true).map(|()| 0);
+            return self.room(shared).check_memory(event_bytes, true).map(|()| 0);
         }
         Ok(declared + event_bytes)
     }
@@ -371,7 +371,7 @@ impl Leading<'_> {
         while let Some(slot) =
             self.leader.emissions.emitter.next_entry(scope_of(&self.replica.state, shared), &mut entry)
         {
-            if self.exceeds_share(shared, entry.len()) || burst_bytes > BURST_BYTES_MAX {
+            if self.room(shared).exceeds_share(entry.len()) || burst_bytes > BURST_BYTES_MAX {
                 return Err(Delay::Busy);
             }
             self.append_events(shared, at, slot, &entry)?;

@@ -20,7 +20,6 @@
 
 mod batch;
 mod buffers;
-mod draining;
 mod lanes;
 mod passing;
 mod suspension;
@@ -280,7 +279,7 @@ impl Leading<'_> {
             return None;
         }
         let needs_draft =
-            || self.replica.state.cost_of(command) > COSTLY || self.check_plain_fit(shared, command).is_err();
+            || self.replica.state.cost_of(command) > COSTLY || self.room(shared).check_plain_fit(command).is_err();
         let is_extension = classified.inner().is_extension();
         if is_extension && classified.kind == RequestKind::Call {
             return self.must_queue_call(shared, now, request, classified);
@@ -561,7 +560,9 @@ impl Leading<'_> {
             return Ok(self.continue_later(shared, now));
         }
         evaluated.take_undeclared_keys(&command, |key| shared.eviction.uses.record(key));
-        self.check_drained(shared, &command, &evaluated)?;
+        if evaluated.is_out_of_memory {
+            self.room(shared).check_plain_fit(&command)?;
+        }
         queued.growth = self.growth_to_await(shared, &evaluated);
         if self.await_growth(shared, now, queued.growth) {
             batch.drafts.discard(slot);
@@ -669,17 +670,18 @@ impl Leading<'_> {
         let regular_max = settings.regular_bytes_max();
         // The key, the id and the heads around them.
         let framing_bytes = command.routing_key().len() + 256;
-        let (used, draining) = (shared.used_bytes + shared.reserved_bytes, self.draining_limit(shared));
+        let (used, draining) =
+            (shared.used_bytes + shared.reserved_bytes, shared.draining_limit(self.leader.replication.peers()));
         // A refusal would lose what was popped.
-        let memory_limit = if is_give_back(command) { draining } else { self.memory_limit(shared) };
+        let memory_limit = if is_give_back(command) { draining } else { self.room(shared).memory_limit() };
         let limits = Limits {
             time: evaluations.time,
             entry_bytes: LARGE_COMMAND_BYTES_MAX.saturating_sub(framing_bytes),
             reply_bytes: regular_max.saturating_sub(framing_bytes),
             growth_bytes: memory_limit.saturating_sub(used).max(self.obtainable_bytes(shared)),
             draining_bytes: draining.saturating_sub(used),
-            trimming_bytes: self.trimming_limit(shared).saturating_sub(used),
-            working_bytes: self.working_bytes(shared),
+            trimming_bytes: shared.trimming_limit(self.leader.replication.peers()).saturating_sub(used),
+            working_bytes: shared.working_bytes(self.leader.replication.peers()),
             answer_bytes: settings.answer_bytes_max,
             value_bytes: settings.value_bytes_max,
         };

@@ -54,7 +54,7 @@ impl Leading<'_> {
             }
             let entry = eviction::evict(key);
             let body = [entry.as_bytes()];
-            if self.exceeds_share(shared, body[0].len()) {
+            if self.room(shared).exceeds_share(body[0].len()) {
                 break;
             }
             self.leader.evicting = self.appender(shared, now).append(&NewEntry::command(slot, &body, 0))?.index;
@@ -96,15 +96,16 @@ impl Leading<'_> {
         } else {
             self.leader.paddings.growth_of(self.replica.applied.index, command).0
         };
-        let is_full = matches!(self.check_bytes(shared, command, growth, margin), Err(Refusal::OutOfMemory { .. }))
-            && self.affords_entry(shared, command);
+        let is_full =
+            matches!(self.room(shared).check_bytes(command, growth, margin), Err(Refusal::OutOfMemory { .. }))
+                && self.room(shared).affords_entry(command);
         // A larger one could empty the cache and still not fit. With a full replica the limit is 0, whatever is evicted.
-        is_full.then_some(growth + margin).filter(|growth| *growth <= self.memory_limit(shared) / 2)
+        is_full.then_some(growth + margin).filter(|growth| *growth <= self.room(shared).memory_limit() / 2)
     }
 
     /// Asks for room for `growth` bytes, until the next turn.
     fn ask_for_room(&self, shared: &mut Shared, growth: usize) {
-        let limit = self.memory_limit(shared);
+        let limit = self.room(shared).memory_limit();
         // With some to spare, or the writes of other groups would keep taking it.
         let ceiling = limit - limit / SPARE - growth;
         shared.eviction.ceiling_bytes = Some(shared.eviction.ceiling_bytes.map_or(ceiling, |other| other.min(ceiling)));
@@ -122,7 +123,7 @@ impl Leading<'_> {
 
     /// Returns how much an evaluation may add although there is no room yet. [`Leading::await_growth`] must follow it.
     pub(super) fn obtainable_bytes(&self, shared: &Shared) -> usize {
-        if shared.eviction.may_make_room() { self.memory_limit(shared) / 2 } else { 0 }
+        if shared.eviction.may_make_room() { self.room(shared).memory_limit() / 2 } else { 0 }
     }
 
     /// Returns the room that an evaluated request should wait for.
@@ -140,7 +141,7 @@ impl Leading<'_> {
     pub(super) fn await_growth(&mut self, shared: &mut Shared, now: Instant, growth: usize) -> bool {
         let must_wait = growth > 0
             && growth <= self.obtainable_bytes(shared)
-            && shared.used_bytes + shared.reserved_bytes + growth > self.memory_limit(shared);
+            && shared.used_bytes + shared.reserved_bytes + growth > self.room(shared).memory_limit();
         if must_wait {
             self.ask_for_room(shared, growth);
             self.leader.replication.keep_lease(shared, self.config, now);

@@ -140,7 +140,7 @@ impl Leading<'_> {
         let mut last = LogIndex(0);
         for end in self.overdue_ends(now, slot, command) {
             self.check_quorum(shared)?;
-            if self.exceeds_share(shared, end.1.len()) {
+            if self.room(shared).exceeds_share(end.1.len()) {
                 return Err(Refusal::Overload { what: Bottleneck::Uncommitted, retry_after: RETRY_AFTER });
             }
             let Ok(index) = self.append_end(shared, now, end) else { return Ok(None) };

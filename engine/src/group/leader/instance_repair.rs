@@ -104,7 +104,7 @@ impl Leading<'_> {
         part: SnapshotPart<'_>,
     ) -> Result<Submitted, Refusal> {
         let declared = self.replica.state.module::<Instances>().load_growth(request.slot, command.routing_key(), part);
-        let growth = match self.check_room_with(shared, command, declared) {
+        let growth = match self.room(shared).check_with(command, declared) {
             // More memory would not help.
             Err(Refusal::OutOfMemory { .. }) if !self.may_load(shared, request.slot, command) => {
                 return Ok(self.answer_obstacle(shared, request.token, &Obstacle::NotFrozen));

@@ -58,7 +58,8 @@ impl Leading<'_> {
             return instances.is_frozen(slot_of(key), key).then(|| instances.load_growth(slot_of(key), key, part));
         }
         // No call reserves half of this.
-        let is_ample = shared.used_bytes + shared.reserved_bytes + 4 * INSTANCE_BYTES_MAX <= self.memory_limit(shared);
+        let is_ample =
+            shared.used_bytes + shared.reserved_bytes + 4 * INSTANCE_BYTES_MAX <= self.room(shared).memory_limit();
         let declare = |(write, _)| Declaration::of(shared, instances.callee(slot_of(key), key), &write).ok();
         let Some(declared) = Versioned::of(inner).filter(|_| !is_ample).and_then(declare) else { return Some(0) };
         let streams = declared.streams.as_deref().unwrap_or_default();
@@ -147,7 +148,7 @@ impl Leading<'_> {
         let Declaration { version, streams, growth: declared } = Declaration::of(shared, callee, &write)?;
         let streams: &[_] = streams.as_deref().unwrap_or_default();
         let admission = if streams.is_empty() {
-            Admission::Run(self.check_room_with(shared, command, declared)?, None)
+            Admission::Run(self.room(shared).check_with(command, declared)?, None)
         } else {
             self.admit_call(shared, now, (callee, command), (streams, declared))?
         };

@@ -68,7 +68,7 @@ impl Leading<'_> {
                 return Ok(Submitted::Taken);
             }
         };
-        let growth = self.check_room(shared, &command)?;
+        let growth = self.room(shared).check(&command)?;
         if self.pin_keys(shared, now, &command).is_err() {
             return Ok(Submitted::LogFull);
         }

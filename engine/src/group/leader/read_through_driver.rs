@@ -225,7 +225,7 @@ impl Leading<'_> {
             let Parts { own, facts, .. } = self.read_through(shared, now);
             let Some(row) = own.take_row(&facts) else { return Ok(()) };
             let (command, body) = (row.entry().command(), [row.entry().as_bytes()]);
-            match self.check_entry_room(shared, &command) {
+            match self.room(shared).check_entry(&command) {
                 Ok(growth) => {
                     match self.appender(shared, now).append(&NewEntry::command(slot_of(command.key), &body, growth)) {
                         Ok(id) => self.leader.read_through.on_row_appended(row, id.index),

@@ -100,7 +100,7 @@ impl Leading<'_> {
         if !may_append {
             return None;
         }
-        let (growth, body) = (self.check_room(shared, command).ok()?, &[request.command]);
+        let (growth, body) = (self.room(shared).check(command).ok()?, &[request.command]);
         let appended =
             self.append_request(shared, now, (request, inner), &NewEntry::command(request.slot, body, growth));
         Some(appended.map_or(Submitted::LogFull, |()| Submitted::Taken))
@@ -118,7 +118,7 @@ impl Leading<'_> {
     ) -> Option<EntryId> {
         debug_assert!(set.is_plain_set());
         self.check_acceptable(shared, slot, set).ok().filter(|()| self.may_append_at_once(shared, now, slot, set))?;
-        let growth = self.check_room(shared, set).ok()?;
+        let growth = self.room(shared).check(set).ok()?;
         let body = &[&set.head(), set.key, set.value];
         self.append_write(shared, now, (token, Level::Commit), &NewEntry::command(slot, body, growth)).ok()
     }
@@ -341,7 +341,7 @@ impl Leading<'_> {
         let applied = self.replica.applied.index;
         let padded = || self.leader.paddings.growth_of(applied, &command);
         let (growth, pads) = measured.map_or_else(padded, |growth| (growth, false));
-        self.check_room_for(shared, &command, growth, 0)?;
+        self.room(shared).check_for(&command, growth, 0)?;
         if self.pin_keys(shared, now, &command).is_err() {
             return Ok(Submitted::LogFull);
         }

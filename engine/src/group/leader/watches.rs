@@ -49,7 +49,11 @@ impl Leading<'_> {
         let registration = WatchList::default().with(keys, seen).registration();
         let growth = watches::growth_of(&registration.command());
         // A full node takes it, because the transaction may free memory.
-        match self.check_room(shared, &registration.command()).and_then(|_| self.check_memory(shared, growth, true)) {
+        match self
+            .room(shared)
+            .check(&registration.command())
+            .and_then(|_| self.room(shared).check_memory(growth, true))
+        {
             Err(_) if all_exist => return self.submit_read(shared, now, request, command),
             checked => checked?,
         }
