@@ -411,7 +411,7 @@ impl Group {
             }
             Message::Seen(seen) => {
                 if let Some(mut leading) = self.leading() {
-                    leading.handle_seen(shared, now, (from, epoch), *seen);
+                    leading.reader_leases().handle_seen(shared, now, (from, epoch), *seen);
                 }
                 Ok(())
             }

@@ -9,6 +9,7 @@ use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, NodeId, ReplicaId};
 use crate::base::time::{Instant, LogTime};
 use crate::control::record::Ask;
 use crate::group::Group;
+use crate::machine::answer::AnswerSink;
 use crate::protocol::comparison::Window;
 use crate::protocol::entry::Entry;
 use crate::protocol::message::{
@@ -554,6 +555,15 @@ impl OutputQueue {
 
     pub(crate) fn notify(&mut self, event: Event) {
         self.queue.push_back(Queued::Notify(event));
+    }
+
+    /// Answers a request from the state as of the entry `id`.
+    #[inline]
+    pub(crate) fn answer(&mut self, token: Token, id: EntryId, write: impl FnOnce(&mut AnswerSink<'_>)) {
+        self.done(token, |out| {
+            write(&mut AnswerSink::into(out));
+            id
+        });
     }
 
     /// Answers a request with what `write` appends to the buffer it is given; `write` returns the entry.

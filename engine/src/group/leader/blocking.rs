@@ -339,10 +339,7 @@ impl Leading<'_> {
         self.replica.state.read(self.leader.clock.log_time(now), command, &mut AnswerSink::into(&mut answer));
         match self.leader.wait_queues.reservations_mut().share(&node_facts(shared, now), holder, command, &answer) {
             Some(Share::Waiters(share)) => {
-                shared.outputs.done(read.token, |out| {
-                    AnswerSink::into(out).count(share);
-                    self.replica.applied
-                });
+                shared.outputs.answer(read.token, self.replica.applied, |answer| answer.count(share));
                 true
             }
             Some(Share::NoneUntil(deadline)) => {

@@ -3,20 +3,25 @@
 //! These are structs of references, which cost nothing while they are inlined. So a hot path checks whether a feature has work
 //! before it borrows.
 
+mod ack_waits;
 mod appender;
 mod room;
+mod waiters;
 
 use super::Leader;
 use super::replication::Replicator;
 use crate::base::time::Instant;
+use crate::group::reads::readers::ReaderLeases;
 use crate::group::{Leading, Shared};
 
 pub(in crate::group) use appender::{Appender, NewEntry};
 pub(in crate::group) use room::Room;
+pub(in crate::group) use waiters::Waiters;
 
 /// The disjoint borrows of a leader. Take the ones that a call needs.
 pub(super) struct Parts<'a> {
     pub(super) log: Appender<'a>,
+    pub(super) waiters: Waiters<'a>,
 }
 
 impl Leading<'_> {
@@ -36,7 +41,16 @@ impl Leading<'_> {
             pool: &mut shared.pool,
             reserved_bytes: &mut shared.reserved_bytes,
         };
-        Parts { log }
+        let waiters = Waiters {
+            config: self.config,
+            settings: &shared.settings,
+            list: &mut leader.waiting,
+            cpu: &mut shared.waiting,
+            outputs: &mut shared.outputs,
+            readers: self.readers,
+            coherence: &mut leader.coherence,
+        };
+        Parts { log, waiters }
     }
 
     #[inline(always)]
@@ -58,8 +72,27 @@ impl Leading<'_> {
     }
 
     #[inline(always)]
+    pub(super) fn waiters<'a>(&'a mut self, shared: &'a mut Shared) -> Waiters<'a> {
+        // Only the appender needs the time.
+        self.split(shared, Instant(0)).waiters
+    }
+
+    #[inline(always)]
     pub(super) fn room<'a>(&'a self, shared: &'a Shared) -> Room<'a> {
         let Leader { replication, uncommitted, paddings, .. } = &*self.leader;
         Room { replica: self.replica, config: self.config, replication, uncommitted, paddings, shared }
+    }
+
+    #[inline(always)]
+    pub(in crate::group) fn reader_leases(&mut self) -> ReaderLeases<'_> {
+        let Leader { coherence, replication, waiting, .. } = &mut *self.leader;
+        ReaderLeases {
+            readers: self.readers,
+            coherence,
+            replication,
+            waiting,
+            config: self.config,
+            replica: self.replica,
+        }
     }
 }

@@ -18,7 +18,6 @@ use crate::base::time::Instant;
 use crate::group::output::{Bottleneck, Refusal, Token};
 use crate::group::waiting::RETRY_AFTER;
 use crate::group::{Leading, Shared, Submitted};
-use crate::machine::answer::AnswerSink;
 use crate::machine::collections::is_acknowledgement;
 use crate::machine::command::{Command, Op};
 use crate::machine::custom::journal::Switch;
@@ -315,10 +314,7 @@ impl Leading<'_> {
 
     #[cold]
     pub(super) fn answer_obstacle(&self, shared: &mut Shared, token: Token, obstacle: &Obstacle) -> Submitted {
-        shared.outputs.done(token, |out| {
-            AnswerSink::into(out).error(&obstacle.to_string());
-            self.replica.applied
-        });
+        shared.outputs.answer(token, self.replica.applied, |answer| answer.error(&obstacle.to_string()));
         Submitted::Taken
     }
 

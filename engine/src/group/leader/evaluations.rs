@@ -719,8 +719,11 @@ impl Leading<'_> {
         command: &Command<'_>,
         evaluated: Evaluated,
     ) {
-        if request.level == Level::Coherent && self.is_ahead(shared, command) {
-            return self.hold_read(shared, request.token, evaluated.reply);
+        if request.level == Level::Coherent
+            && self.leader.coherence.is_ahead(self.readers, self.replica, &shared.pool, command)
+        {
+            let applied = self.replica.applied;
+            return self.waiters(shared).hold_read(request.token, applied, evaluated.reply);
         }
         shared.outputs.done(request.token, |out| {
             out.extend_from_slice(&evaluated.reply);

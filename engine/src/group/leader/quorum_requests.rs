@@ -36,7 +36,8 @@ impl Leading<'_> {
         AnswerSink::bounded(&mut value, shared.settings.answer_bytes_max, |answer| {
             self.replica.state.read(self.leader.clock.log_time(now), &get, answer);
         });
-        let is_coherent = level == Level::Coherent && self.is_ahead(shared, &get);
+        let is_coherent =
+            level == Level::Coherent && self.leader.coherence.is_ahead(self.readers, self.replica, &shared.pool, &get);
         let held_bytes = self.leader.coherence.held_bytes;
         let capacity = self.leader.quorums.reads_mut().check_capacity(&shared.settings, held_bytes);
         if let Err(refusal) = capacity.and(shared.waiting.check(Limit::All)) {
@@ -188,10 +189,7 @@ impl Leading<'_> {
 
     /// Answers a request whose quorum is invalid. It has had no effect.
     fn reject(&self, shared: &mut Shared, token: Token, error: QuorumError) {
-        shared.outputs.done(token, |out| {
-            AnswerSink::into(out).error(&error.to_string());
-            self.replica.applied
-        });
+        shared.outputs.answer(token, self.replica.applied, |answer| answer.error(&error.to_string()));
     }
 
     fn end_quorum_wait(&mut self, shared: &mut Shared, key: WaiterKey, decision: Decision) {
@@ -215,7 +213,7 @@ impl Leading<'_> {
         if !self.readers.is_empty() && completion.awaits_readers(self.leader.coherence.through()) {
             let mut answer = Vec::new();
             completion.write(&mut AnswerSink::into(&mut answer));
-            return self.hold_answer(shared, HeldAnswer { token, id, is_write: completion.is_write(), answer });
+            return self.waiters(shared).hold(HeldAnswer { token, id, is_write: completion.is_write(), answer });
         }
         shared.outputs.done(token, |out| {
             completion.write(&mut AnswerSink::into(out));

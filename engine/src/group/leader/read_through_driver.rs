@@ -15,7 +15,6 @@ use crate::base::time::{Instant, LogTime};
 use crate::group::output::{Ended, Refusal, Token};
 use crate::group::waiting::{Cause, Kind, Limit, Reply, Waiter, WaiterKey, WaitingList};
 use crate::group::{Leading, Level, Request, Shared};
-use crate::machine::answer::AnswerSink;
 use crate::machine::classified::Classified;
 use crate::machine::command::Command;
 use crate::storage::log::LogFull;
@@ -309,9 +308,6 @@ impl Leading<'_> {
 
     /// Answers a request that has had no effect. A [`Refusal`] could not carry the database's message.
     fn answer_error(&self, shared: &mut Shared, token: Token, text: &str) {
-        shared.outputs.done(token, |out| {
-            AnswerSink::into(out).error(text);
-            self.replica.applied
-        });
+        shared.outputs.answer(token, self.replica.applied, |answer| answer.error(text));
     }
 }

@@ -2,6 +2,7 @@
 //! for the peers.
 
 use super::Leader;
+use super::borrows::Parts;
 use super::replication::{Commit, Network, Outcome, Released, Synced};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
@@ -15,7 +16,6 @@ use crate::group::replication::notices::Notices;
 use crate::group::replication::pace::Pace;
 use crate::group::waiting::{Kind, Timer, Waiter};
 use crate::group::{Allowance, Group, Leading, Role, Shared};
-use crate::machine::answer::AnswerSink;
 use crate::protocol::message::{Ack, Envelope};
 use crate::util::sync::pool::Pool;
 
@@ -91,7 +91,7 @@ impl Leading<'_> {
             Outcome::Nothing => {}
             // If there is no room, the alarm is set.
             Outcome::Accepted => _ = self.try_found(shared, now),
-            Outcome::WantsLease { asked } => self.handle_reader(now, envelope.from, asked, None),
+            Outcome::WantsLease { asked } => self.leader.coherence.handle_reader(now, envelope.from, asked, None),
             Outcome::Acknowledged | Outcome::Installed => self.advance_commit(shared, now),
             Outcome::Renewed => self.confirm_renewals(shared),
         }
@@ -103,7 +103,8 @@ impl Leading<'_> {
                 self.serve_reads(shared, now);
             }
             if self.leader.waiting.has_acks() {
-                self.complete_ack_waits(shared);
+                let Parts { log, mut waiters, .. } = self.split(shared, now);
+                waiters.complete_ack_waits(&log);
             }
         }
         self.leader.replication.end_response(&shared.settings, self.replica, now, &response);
@@ -173,10 +174,7 @@ impl Leading<'_> {
         let Leader { replication, waiting, .. } = &mut *self.leader;
         replication.confirm_renewals(self.config, self.replica, |key, count| {
             let Some(waiter) = waiting.take(&mut shared.waiting, key) else { return false };
-            shared.outputs.done(waiter.token, |out| {
-                AnswerSink::into(out).count(count);
-                self.replica.applied
-            });
+            shared.outputs.answer(waiter.token, self.replica.applied, |answer| answer.count(count));
             true
         });
     }

@@ -4,23 +4,21 @@
 //! Deadlines are on the leader's monotonic clock, counted from when it received the request.
 
 use core::ops::Range;
-use core::time::Duration;
 
 use super::admission::broken_limit;
+use super::borrows::Parts;
 use super::read_through::Rank;
 use super::replication::Status;
 use super::wait_queues::gives_up_lease;
 use super::{Leader, NewEntry};
 use crate::base::ids::{EntryId, LogIndex, ReplicaId, Slot};
-use crate::base::limits::MEMBERS_MAX;
 use crate::base::planted;
 use crate::base::time::{Instant, LogTime};
 use crate::group::cache::touched::Audience;
 use crate::group::output::{Ended, Refusal, Token};
 use crate::group::reads::caches;
 use crate::group::replication::founding::Verdict;
-use crate::group::replication::progress::Peer;
-use crate::group::waiting::{AckPlace, Cause, Kind, Limit, OVERLOADED, Reply, Waiter, WaitingRead};
+use crate::group::waiting::{Kind, Limit, OVERLOADED, Waiter, WaitingRead};
 use crate::group::{Leading, Level, Request, Shared, Submitted};
 use crate::machine::answer::AnswerSink;
 use crate::machine::application::lane;
@@ -204,7 +202,8 @@ impl Leading<'_> {
     ) -> Result<Submitted, Refusal> {
         let command = classified.command;
         if command.op == Op::WaitAcks {
-            return self.submit_wait(shared, now, request.token, command);
+            let Parts { log, mut waiters, .. } = self.split(shared, now);
+            return waiters.submit_wait(&log, request.token, command);
         }
         let mut after = request.after;
         // A call deletes no instance and accesses no stream.
@@ -526,12 +525,14 @@ impl Leading<'_> {
             return;
         }
         let bytes_max = shared.settings.answer_bytes_max;
-        if level == Level::Coherent && self.is_ahead(shared, command) {
+        if level == Level::Coherent && self.leader.coherence.is_ahead(self.readers, self.replica, &shared.pool, command)
+        {
             let mut answer = Vec::new();
             AnswerSink::bounded(&mut answer, bytes_max, |answer| {
                 read(self.replica, &shared.pool, time, command, answer)
             });
-            return self.hold_read(shared, token, answer);
+            let applied = self.replica.applied;
+            return self.waiters(shared).hold_read(token, applied, answer);
         }
         let (replica, Shared { outputs, pool, .. }) = (&*self.replica, shared);
         outputs.done(token, |out| {
@@ -550,67 +551,8 @@ impl Leading<'_> {
             }
         });
         let Some((value, id)) = found.filter(|_| command.op == Op::Get) else { return false };
-        shared.outputs.done(token, |out| {
-            AnswerSink::into(out).bulk(&value);
-            id
-        });
+        shared.outputs.answer(token, id, |answer| answer.bulk(&value));
         true
-    }
-
-    #[cold]
-    fn submit_wait(
-        &mut self,
-        shared: &mut Shared,
-        now: Instant,
-        token: Token,
-        command: &Command<'_>,
-    ) -> Result<Submitted, Refusal> {
-        shared.waiting.check(Limit::All)?;
-        let index = LogIndex(u64::try_from(command.time).unwrap_or(0)).min(self.replica.log.last());
-        // No group has `MEMBERS_MAX` followers, so all larger numbers behave alike.
-        let need = usize::try_from(command.number).unwrap_or(0).min(MEMBERS_MAX);
-        let need = u8::try_from(need).unwrap_or(u8::MAX);
-        // The timeout stands in the value: 8 bytes, nanoseconds; 0 waits as long as any request may.
-        let timeout = command.value.first_chunk::<8>().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-        let longest = shared.settings.request_timeout;
-        let timeout = if timeout == 0 { longest } else { Duration::from_nanos(timeout).min(longest) };
-        let key = self.admit(shared, Waiter::new(Kind::Acks { need, index }, token, now.saturating_add(timeout)));
-        self.leader.waiting.acks().insert(AckPlace::new(need, index, key), key);
-        self.complete_ack_waits(shared);
-        Ok(Submitted::Taken)
-    }
-
-    /// Answers the requests that enough followers have answered.
-    pub(in crate::group) fn complete_ack_waits(&mut self, shared: &mut Shared) {
-        loop {
-            let (waiting, peers) = (&mut self.leader.waiting, self.leader.replication.peers());
-            let Some((place, key)) = waiting.acks().take_acked(|index| holders(peers, index)) else { return };
-            if let Some(waiter) = self.take_waiter(shared, key) {
-                self.answer_holders(shared, place, waiter.token);
-            }
-        }
-    }
-
-    /// A timeout is no error: the answer says how many followers hold the entry.
-    pub(super) fn on_acks_failed(
-        &mut self,
-        shared: &mut Shared,
-        place: AckPlace,
-        waiter: &Waiter,
-        cause: Cause,
-    ) -> Reply {
-        self.leader.waiting.acks().remove(place);
-        let Cause::Timeout(_) = cause else { return Reply::Default };
-        self.answer_holders(shared, place, waiter.token);
-        Reply::Sent
-    }
-
-    fn answer_holders(&self, shared: &mut Shared, place: AckPlace, token: Token) {
-        let count = holders(self.leader.replication.peers(), place.index);
-        shared.outputs.done(token, |out| {
-            AnswerSink::into(out).count(count);
-            self.replica.applied
-        });
     }
 
     /// Appends the entry of a request, with its serial if it has one.
@@ -662,9 +604,4 @@ fn read(replica: &Replica, pool: &Pool, time: LogTime, command: &Command<'_>, an
         caches::encode_invalidations(replica, pool, (after, applied), Audience::Client, &mut invalidations);
     }
     answer.bulk(&invalidations);
-}
-
-/// How many followers hold an entry.
-fn holders(peers: &[Peer], index: LogIndex) -> usize {
-    peers.iter().filter(|peer| peer.voted >= index).count()
 }

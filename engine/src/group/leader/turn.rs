@@ -63,7 +63,7 @@ impl Leading<'_> {
         }
         let has_readers = self.has_readers(shared);
         if has_readers {
-            self.advance_coherent(shared, now);
+            self.reader_leases().advance_coherent(shared, now);
         }
         if self.leader.has_ready_reads || self.leader.waiting.has_reads() {
             self.serve_reads(shared, now);
@@ -86,7 +86,7 @@ impl Leading<'_> {
             replicator.has_uninformed_peer().then_some(Urgency::Normal)
         };
         if has_readers {
-            self.notify_readers(shared, now);
+            self.reader_leases().notify_readers(shared, now);
         }
         if self.replica.state.renewals().last() > 0 {
             self.replicator().spread_renewals(shared, now);

@@ -6,6 +6,7 @@
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 
+use super::borrows::Parts;
 use crate::base::ids::{EntryId, LogIndex};
 use crate::base::planted;
 use crate::base::time::Instant;
@@ -90,13 +91,16 @@ impl Leading<'_> {
 
     /// Has a feature forget a key. It replies itself if the outcome depends on its state.
     fn on_failed(&mut self, shared: &mut Shared, key: WaiterKey, waiter: &Waiter, cause: Cause) -> Reply {
+        // After a refusal, no feature needs the time.
+        let now = if let Cause::Timeout(now) = cause { now } else { Instant(0) };
         match waiter.kind {
             Kind::Read => self.leader.waiting.reads().forget(key),
             Kind::Renewal => self.leader.replication.forget_renewal(key),
             Kind::Queued => self.leader.evaluations.forget(key, waiter),
             Kind::Held => self.leader.coherence.forget(key),
             Kind::Acks { need, index } => {
-                return self.on_acks_failed(shared, AckPlace::new(need, index, key), waiter, cause);
+                let Parts { log, mut waiters, .. } = self.split(shared, now);
+                return waiters.on_acks_failed(&log, AckPlace::new(need, index, key), waiter.token, cause);
             }
             Kind::Blocked => return self.on_blocked_failed(shared, key, waiter, cause),
             Kind::QuorumRead => return self.on_quorum_read_failed(shared, key, waiter, cause),

@@ -11,7 +11,6 @@ use crate::base::ids::{EntryId, LogIndex};
 use crate::base::time::Instant;
 use crate::group::output::Refusal;
 use crate::group::{Leading, Request, Shared, Submitted};
-use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::extension::transaction;
 use crate::machine::watches::{self, WatchList};
@@ -33,10 +32,7 @@ impl Leading<'_> {
         }
         let (replica, slot, keys) = (&*self.replica, request.slot, command.read_keys().collect::<BTreeSet<_>>());
         if replica.is_any_versioned(&shared.pool, slot, &keys) {
-            shared.outputs.done(request.token, |out| {
-                AnswerSink::into(out).error(VERSIONED);
-                replica.applied
-            });
+            shared.outputs.answer(request.token, replica.applied, |answer| answer.error(VERSIONED));
             return Ok(Submitted::Taken);
         }
         let all_exist = keys.iter().all(|key| replica.state.keys().item(key).is_some());
@@ -77,10 +73,7 @@ impl Leading<'_> {
         if self.replica.may_hold_watches(&shared.pool, request.slot, &watches::listed(&command).collect()) {
             return self.submit_write(shared, now, request, command);
         }
-        shared.outputs.done(request.token, |out| {
-            AnswerSink::into(out).ok();
-            self.replica.applied
-        });
+        shared.outputs.answer(request.token, self.replica.applied, |answer| answer.ok());
         Ok(Submitted::Taken)
     }
 }

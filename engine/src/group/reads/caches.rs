@@ -12,13 +12,13 @@
 
 use crate::base::ids::{Epoch, LogIndex, ReplicaId};
 use crate::base::time::Instant;
+use crate::group::Shared;
 use crate::group::cache::touched::{self, Audience, Scope};
 use crate::group::output::Event;
+use crate::group::reads::readers::ReaderLeases;
 use crate::protocol::message::Seen;
 use crate::storage::replica::Replica;
 use crate::util::sync::pool::Pool;
-
-use crate::group::{Leading, Shared};
 
 /// Most entries to invalidate individually. Beyond that, the whole group is invalidated.
 const INVALIDATED_ENTRIES_MAX: u64 = 4096;
@@ -48,7 +48,7 @@ impl Cached {
     }
 }
 
-impl Leading<'_> {
+impl ReaderLeases<'_> {
     /// Handles a cache's acknowledgement or lease request.
     pub(in crate::group) fn handle_seen(
         &mut self,
@@ -59,8 +59,8 @@ impl Leading<'_> {
     ) {
         let ((from, epoch), Seen { through, asked }) = (from, seen);
         // A replica is tracked by its log acknowledgements instead.
-        let is_peer = self.leader.replication.peers().iter().any(|peer| peer.replica() == Some(from));
-        if epoch != self.epoch() || is_peer {
+        let is_peer = self.replication.peers().iter().any(|peer| peer.replica() == Some(from));
+        if epoch != self.replication.epoch(self.config) || is_peer {
             return;
         }
         if through > self.replica.log.last() {
@@ -76,13 +76,13 @@ impl Leading<'_> {
             }
         }
         if let Some(asked) = asked {
-            self.handle_reader(now, from, asked, Some(through));
+            self.coherence.handle_reader(now, from, asked, Some(through));
         }
     }
 
     /// Sends each cache the invalidations for new entries.
     pub(in crate::group) fn send_invalidations(&mut self, shared: &mut Shared) {
-        let (group, epoch, log) = (self.config.group, self.epoch(), &self.replica.log);
+        let (group, epoch, log) = (self.config.group, self.replication.epoch(self.config), &self.replica.log);
         let last = log.last();
         let Shared { outputs, pool, busy, .. } = shared;
         for (cache, cached) in self.readers.caches_mut() {

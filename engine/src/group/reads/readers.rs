@@ -35,14 +35,16 @@ use crate::base::ids::{EntryId, LogIndex, NodeId, ReplicaId};
 use crate::base::planted::{self, coherence};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, nanos};
-use crate::group::leader::Leader;
-use crate::group::leader::replication::LeaseUse;
-use crate::group::output::{Ended, SmallMessage, Token};
-use crate::group::waiting::{Kind, Limit, OVERLOADED, Waiter, WaiterKey, remove_first};
-use crate::group::{Leading, Shared};
+use crate::config::GroupConfig;
+use crate::group::Shared;
+use crate::group::leader::replication::{LeaseUse, Replication};
+use crate::group::output::{SmallMessage, Token};
+use crate::group::waiting::{Kind, Waiter, WaiterKey, WaitingList, remove_first};
 use crate::machine::command::Command;
 use crate::protocol::message::{Coherent, ReaderLease};
+use crate::storage::replica::Replica;
 use crate::util::lazy_box::LazyBox;
+use crate::util::sync::pool::Pool;
 
 /// The reader leases that a replica has granted, as the leader of whichever epochs.
 #[derive(Debug, Default, Hash)]
@@ -224,9 +226,7 @@ impl Coherence {
             self.held_bytes -= held.answer.len();
         }
     }
-}
 
-impl Leading<'_> {
     /// Notes that a follower or a cache wants to answer reads; `seen`: see [`LeaseRequest`]. The end of the turn grants it a lease, as soon as this
     /// leader has one itself.
     pub(in crate::group) fn handle_reader(
@@ -236,32 +236,62 @@ impl Leading<'_> {
         asked: Instant,
         seen: Option<LogIndex>,
     ) {
-        let lease_requests = &mut self.leader.coherence.lease_requests;
+        let lease_requests = &mut self.lease_requests;
         lease_requests.retain(|request| request.from != from);
         lease_requests.push(LeaseRequest { from, asked, came: now, is_noted: false, seen });
     }
 
+    /// Whether a read would show what is not coherent yet.
+    pub(in crate::group) fn is_ahead(
+        &self,
+        readers: &Readers,
+        replica: &Replica,
+        pool: &Pool,
+        command: &Command<'_>,
+    ) -> bool {
+        let (next, last) = (self.through.next(), replica.applied.index);
+        let slot = (!command.op.is_keyless()).then(|| slot_of(command.routing_key()));
+        let is_ahead = match slot {
+            _ if readers.is_empty() => false,
+            Some(slot) => replica.changes(pool, slot, next, last),
+            None => next <= last,
+        };
+        is_ahead && !planted::is(coherence::LEADER_WAITS)
+    }
+}
+
+/// What a leader needs to grant reader leases, and to advance its coherent index.
+pub(in crate::group) struct ReaderLeases<'a> {
+    pub(in crate::group) readers: &'a mut Readers,
+    pub(in crate::group) coherence: &'a mut Coherence,
+    pub(in crate::group) replication: &'a mut Replication,
+    pub(in crate::group) waiting: &'a mut WaitingList,
+    pub(in crate::group) config: &'a GroupConfig,
+    pub(in crate::group) replica: &'a Replica,
+}
+
+impl ReaderLeases<'_> {
     /// Advances the coherent index and releases held answers. Renews the leader's own lease if it is too short to grant
     /// the requested ones.
     #[cold]
     pub(in crate::group) fn advance_coherent(&mut self, shared: &mut Shared, now: Instant) {
         let commit = self.replica.commit;
-        if !self.leader.replication.is_serving(commit) {
+        if !self.replication.is_serving(commit) {
             return;
         }
         if self.readers.is_empty() {
-            self.leader.coherence.through = commit;
+            self.coherence.through = commit;
         } else {
             let early =
                 if planted::is(coherence::TO_THE_END) { shared.settings.read_lease * 2 / 5 } else { Duration::ZERO };
             self.readers.drop_ended(now.saturating_add(early));
             if planted::is(coherence::KEPT) {
                 self.readers.0.retain(|reader| {
-                    self.leader.replication.peers().iter().any(|peer| peer.replica() == Some(reader.replica))
+                    self.replication.peers().iter().any(|peer| peer.replica() == Some(reader.replica))
                 });
             }
-            let epoch = self.epoch();
-            let (peers, coherence) = (self.leader.replication.peers(), &mut self.leader.coherence);
+            let epoch = self.replication.epoch(self.config);
+            let (peers, coherence) = (self.replication.peers(), &mut self.coherence);
             let bound = self.readers.bound(|reader| {
                 let peer = peers.iter().find(|peer| peer.replica() == Some(reader.replica));
                 let seen =
@@ -270,7 +300,7 @@ impl Leading<'_> {
             });
             coherence.through = coherence.through.max(bound.min(commit));
         }
-        let Leader { coherence, waiting, .. } = &mut *self.leader;
+        let Self { coherence, waiting, .. } = self;
         while let Some(held) = coherence.held.pop_front_if(|held| held.id.index <= coherence.through) {
             coherence.held_bytes -= held.answer.len();
             let Some(waiter) = waiting.take(&mut shared.waiting, held.key) else { continue };
@@ -282,13 +312,13 @@ impl Leading<'_> {
         let timeout = shared.settings.read_lease / 2;
         // A lease runs from when it was asked for: one that has waited long is of no use any more.
         coherence.lease_requests.retain(|request| now.since(request.came) < timeout);
-        if self.leader.coherence.has_lease_requests() && self.lease_for_readers(shared, now).is_none() {
+        if self.coherence.has_lease_requests() && self.lease_for_readers(shared, now).is_none() {
             // Only once per request: without a quorum, each response would trigger another renewal.
-            let lease_requests = self.leader.coherence.lease_requests.iter_mut();
+            let lease_requests = self.coherence.lease_requests.iter_mut();
             let fresh =
                 lease_requests.filter_map(|request| (!core::mem::replace(&mut request.is_noted, true)).then_some(()));
             if fresh.count() > 0 {
-                self.leader.replication.request_lease();
+                self.replication.request_lease();
             }
         }
     }
@@ -296,7 +326,7 @@ impl Leading<'_> {
     /// Returns when a lease that is granted now ends, if that is worth while.
     fn lease_for_readers(&self, shared: &Shared, now: Instant) -> Option<Instant> {
         let (settings, lease) = (&shared.settings, nanos(shared.settings.read_lease));
-        let own = self.leader.replication.reader_lease_end(self.config, settings, now);
+        let own = self.replication.reader_lease_end(self.config, settings, now);
         let until = if planted::is(coherence::CAPPED) { Instant(u64::MAX) } else { own };
         Some(until.min(Instant(now.0 + lease))).filter(|until| until.0 >= now.0 + lease / 2)
     }
@@ -305,16 +335,16 @@ impl Leading<'_> {
     #[cold]
     pub(in crate::group) fn notify_readers(&mut self, shared: &mut Shared, now: Instant) {
         let is_early = planted::is(coherence::ACTIVE_FIRST);
-        if !self.leader.replication.is_serving(self.replica.commit) && !is_early {
+        if !self.replication.is_serving(self.replica.commit) && !is_early {
             // Those of an earlier epoch are not told what is not decided in this one.
             return;
         }
-        let (group, epoch, last) = (self.config.group, self.epoch(), self.replica.log.last());
-        let may_grant = (self.leader.replication.may_read(self.replica.commit) || is_early)
-            && self.leader.coherence.has_lease_requests();
-        let (through, mut granted) = (self.leader.coherence.through, Vec::new());
+        let (group, epoch, last) = (self.config.group, self.replication.epoch(self.config), self.replica.log.last());
+        let may_grant =
+            (self.replication.may_read(self.replica.commit) || is_early) && self.coherence.has_lease_requests();
+        let (through, mut granted) = (self.coherence.through, Vec::new());
         if let Some(until) = self.lease_for_readers(shared, now).filter(|_| may_grant) {
-            for LeaseRequest { from, asked, seen, .. } in core::mem::take(&mut *self.leader.coherence.lease_requests) {
+            for LeaseRequest { from, asked, seen, .. } in core::mem::take(&mut *self.coherence.lease_requests) {
                 if seen.is_some() && self.replica.is_sweep_behind(shared.settings.read_lease) {
                     // The cache asks again.
                     continue;
@@ -340,7 +370,7 @@ impl Leading<'_> {
             shared.outputs.small(to, group, epoch, message);
         }
         if shared.settings.tells_agreed {
-            for to in self.leader.replication.take_uninformed(through) {
+            for to in self.replication.take_uninformed(through) {
                 let message = SmallMessage::Coherent(Coherent { through, lease: None });
                 shared.outputs.small(to, group, epoch, message);
             }
@@ -351,32 +381,5 @@ impl Leading<'_> {
             let message = SmallMessage::Coherent(Coherent { through, lease: None });
             shared.outputs.small(reader.replica, group, epoch, message);
         }
-    }
-
-    /// Whether a read would show what is not coherent yet.
-    pub(in crate::group) fn is_ahead(&self, shared: &Shared, command: &Command<'_>) -> bool {
-        let (next, last) = (self.leader.coherence.through.next(), self.replica.applied.index);
-        let slot = (!command.op.is_keyless()).then(|| slot_of(command.routing_key()));
-        let is_ahead = match slot {
-            _ if self.readers.is_empty() => false,
-            Some(slot) => self.replica.changes(&shared.pool, slot, next, last),
-            None => next <= last,
-        };
-        is_ahead && !planted::is(coherence::LEADER_WAITS)
-    }
-
-    /// Has the answer to a read wait until what it shows is coherent, if there is room for that.
-    pub(in crate::group) fn hold_read(&mut self, shared: &mut Shared, token: Token, answer: Vec<u8>) {
-        let held_bytes = self.leader.coherence.held_bytes + answer.len();
-        if shared.waiting.check(Limit::All).is_err() || held_bytes > shared.settings.uncommitted_bytes_max() {
-            return shared.outputs.reply(token, Ended::Refused(OVERLOADED));
-        }
-        self.hold_answer(shared, HeldAnswer { token, id: self.replica.applied, is_write: false, answer });
-    }
-
-    /// Has an answer wait until its entry is coherent, without checking a limit.
-    pub(in crate::group) fn hold_answer(&mut self, shared: &mut Shared, held: HeldAnswer) {
-        let (group, Leader { coherence, waiting, .. }) = (self.config.group, &mut *self.leader);
-        coherence.hold(held, |waiter| waiting.admit(&mut shared.waiting, group, waiter));
     }
 }

@@ -1,0 +1,67 @@
+//! The right to have requests wait at a leader, and to answer them.
+
+use crate::base::ids::EntryId;
+use crate::base::time::Instant;
+use crate::config::{GroupConfig, Settings};
+use crate::group::output::{Ended, OutputQueue, Refusal, Token};
+use crate::group::reads::readers::{Coherence, HeldAnswer, Readers};
+use crate::group::waiting::{Limit, OVERLOADED, SharedWaiting, Waiter, WaiterKey, WaitingList};
+use crate::machine::answer::AnswerSink;
+
+/// A leader's [waiting list](crate::group::waiting), borrowed together with the outputs of its CPU.
+pub(in crate::group) struct Waiters<'a> {
+    pub(super) config: &'a GroupConfig,
+    pub(super) settings: &'a Settings,
+    pub(super) list: &'a mut WaitingList,
+    pub(super) cpu: &'a mut SharedWaiting,
+    pub(super) outputs: &'a mut OutputQueue,
+    /// With `coherence`, it decides which answers are held.
+    pub(super) readers: &'a Readers,
+    pub(super) coherence: &'a mut Coherence,
+}
+
+impl Waiters<'_> {
+    /// Checks that one more request may wait.
+    pub(in crate::group) fn check(&self, limit: Limit) -> Result<(), Refusal> {
+        self.cpu.check(limit)
+    }
+
+    /// Returns when a request that arrives at `now` times out.
+    pub(in crate::group) fn deadline(&self, now: Instant) -> Instant {
+        now.saturating_add(self.settings.request_timeout)
+    }
+
+    /// Has a request wait. The caller has checked the limit, unless the request comes from another wait.
+    pub(in crate::group) fn admit(&mut self, waiter: Waiter) -> WaiterKey {
+        self.list.admit(self.cpu, self.config.group, waiter)
+    }
+
+    /// Ends a wait; the caller owes the reply.
+    pub(in crate::group) fn take(&mut self, key: WaiterKey) -> Option<Waiter> {
+        self.list.take(self.cpu, key)
+    }
+
+    /// Ends a request that has no answer.
+    pub(in crate::group) fn reply(&mut self, token: Token, ended: Ended) {
+        self.outputs.reply(token, ended);
+    }
+
+    /// Answers a request from the state as of the entry `id`.
+    pub(in crate::group) fn answer(&mut self, token: Token, id: EntryId, write: impl FnOnce(&mut AnswerSink<'_>)) {
+        self.outputs.answer(token, id, write);
+    }
+
+    /// Has the answer to a read wait until the entry `id` is coherent, if there is room for that.
+    pub(in crate::group) fn hold_read(&mut self, token: Token, id: EntryId, answer: Vec<u8>) {
+        let held_bytes = self.coherence.held_bytes + answer.len();
+        if self.check(Limit::All).is_err() || held_bytes > self.settings.uncommitted_bytes_max() {
+            return self.reply(token, Ended::Refused(OVERLOADED));
+        }
+        self.hold(HeldAnswer { token, id, is_write: false, answer });
+    }
+
+    /// Has an answer wait until its entry is coherent, without checking a limit.
+    pub(in crate::group) fn hold(&mut self, held: HeldAnswer) {
+        self.coherence.hold(held, |waiter| self.list.admit(self.cpu, self.config.group, waiter));
+    }
+}
