@@ -33,7 +33,6 @@ mod read_through_driver;
 mod replicating;
 pub(super) mod replication;
 pub(super) mod requests;
-mod sweep;
 mod turn;
 mod uncommitted;
 pub(super) mod wait_queues;
@@ -44,7 +43,7 @@ use super::outboxes::Broadcast;
 use super::reads::readers::Coherence;
 use super::{Leading, Shared};
 use crate::base::ids::{Epoch, LogIndex, NodeId};
-use crate::base::time::{Instant, LogTime, earlier};
+use crate::base::time::Instant;
 use crate::config::{GroupConfig, Settings};
 use crate::group::replication::founding::Founding;
 use crate::group::waiting::{WaitingList, earliest};
@@ -59,7 +58,6 @@ use padding::Paddings;
 use quorums::QuorumRequests;
 use read_through::ReadThrough;
 use replication::{LeaseUse, Replication, Status};
-use sweep::Sweep;
 use uncommitted::Uncommitted;
 use wait_queues::WaitQueues;
 
@@ -81,18 +79,12 @@ pub(super) struct Leader {
     /// The coherent index, and the answers that wait for it.
     pub(super) coherence: Coherence,
     pub(super) clock: LogClock,
-    pub(super) expiry: LazyBox<Expiry>,
+    pub(super) expiry: Expiry,
     emissions: LazyBox<Emissions>,
     /// Whether reads that could be answered were left for the next turn, which is to come at once.
     pub(super) has_ready_reads: bool,
-    /// The last expiry that it has appended. The sweep pauses until that entry is applied.
-    pub(super) expiring: LogIndex,
-    sweep: Sweep,
-    sweep_debt: usize,
     /// The last eviction that it has appended.
     pub(super) evicting: LogIndex,
-    /// When the sweep resumes after the log was full.
-    pub(super) expire_from: Instant,
     pub(super) read_through: LazyBox<ReadThrough>,
     pub(super) broadcast: Broadcast,
     pub(super) paddings: Paddings,
@@ -120,25 +112,12 @@ impl Leader {
             paddings: Paddings::default(),
             coherence: Coherence::default(),
             clock: LogClock::STOPPED,
-            expiring: LogIndex(0),
-            sweep: Sweep::Prompt,
-            sweep_debt: 0,
             evicting: LogIndex(0),
-            expiry: LazyBox::default(),
+            expiry: Expiry::default(),
             emissions: LazyBox::default(),
-            expire_from: Instant(0),
             read_through: LazyBox::default(),
             has_ready_reads: false,
         }
-    }
-
-    /// Returns the time by which leases end. A renewal may be among the requests that are queued or held up, and is in
-    /// time if it arrived in time.
-    fn lease_time(&self, now: Instant) -> LogTime {
-        let time = self.clock.holder_time(now);
-        let held_up_since = self.held_up.as_ref().and_then(|held_up| held_up.since());
-        earlier(self.evaluations.backlog_since(), held_up_since)
-            .map_or(time, |since| time.min(self.clock.time_at(since)))
     }
 
     /// Returns how many bytes are reserved for what is not applied.
@@ -164,7 +143,7 @@ impl Leader {
             return Some(Instant(0));
         }
         earliest([
-            self.next_sweep(replica),
+            self.expiry.next_sweep(&self.clock, &self.replication, replica),
             self.replication.next_alarm(config, replica, settings, set),
             self.waiting.next_deadline(),
             self.wait_queues.next_alarm(),

@@ -163,9 +163,7 @@ impl Leading<'_> {
         *used_bytes = (*used_bytes + self.replica.state.used_bytes()).saturating_sub(used_before);
         // Lets the engine start freeing it in this turn.
         shared.garbage.append(self.replica.state.garbage_mut());
-        if let Some(expiry) = self.leader.expiry.existing_mut() {
-            expiry.advance(self.replica.applied.index);
-        }
+        self.leader.expiry.advance(self.replica.applied.index);
         if !shared.relays_messages() {
             self.leader.broadcast.advance(self.replica, &mut shared.outputs);
         } else if self.replica.effects.outbox().last() >= Some(first) {

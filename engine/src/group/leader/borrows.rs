@@ -8,8 +8,13 @@ mod appender;
 mod room;
 mod waiters;
 
+use std::collections::VecDeque;
+
 use super::Leader;
+use super::expiry::Expiry;
 use super::replication::Replicator;
+use crate::base::ids::GroupId;
+use crate::base::scheduler::Scheduler;
 use crate::base::time::Instant;
 use crate::group::reads::readers::ReaderLeases;
 use crate::group::{Leading, Shared};
@@ -22,6 +27,9 @@ pub(in crate::group) use waiters::Waiters;
 pub(super) struct Parts<'a> {
     pub(super) log: Appender<'a>,
     pub(super) waiters: Waiters<'a>,
+    pub(super) expiry: &'a mut Expiry,
+    pub(super) scheduler: &'a mut Scheduler,
+    pub(super) sweeps: &'a mut VecDeque<(GroupId, Instant)>,
 }
 
 impl Leading<'_> {
@@ -34,12 +42,17 @@ impl Leading<'_> {
             config: self.config,
             replication: &leader.replication,
             queue: &leader.evaluations,
+            held_up: &leader.held_up,
+            links: &shared.links,
+            feature_version: shared.feature_version,
+            runs_chores: shared.runs_chores,
             wall_clock: &shared.wall_clock,
             replica: self.replica,
             clock: &mut leader.clock,
             uncommitted: &mut leader.uncommitted,
             pool: &mut shared.pool,
             reserved_bytes: &mut shared.reserved_bytes,
+            eviction: &mut shared.eviction,
         };
         let waiters = Waiters {
             config: self.config,
@@ -50,7 +63,7 @@ impl Leading<'_> {
             readers: self.readers,
             coherence: &mut leader.coherence,
         };
-        Parts { log, waiters }
+        Parts { log, waiters, expiry: &mut leader.expiry, scheduler: &mut shared.scheduler, sweeps: &mut shared.sweeps }
     }
 
     #[inline(always)]

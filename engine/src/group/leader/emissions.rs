@@ -9,6 +9,7 @@ mod rivals;
 
 use core::time::Duration;
 
+use super::borrows::Parts;
 use super::evaluations::Step;
 use super::replication::Status;
 use super::{Leader, NewEntry};
@@ -386,8 +387,9 @@ impl Leading<'_> {
             return Err(Delay::Busy);
         }
         if self.may_have_overdue(now) {
-            for end in self.overdue_ends(now, slot, &command) {
-                self.append_due(shared, now, end).map_err(Delay::LogFull)?;
+            let Parts { mut log, expiry, .. } = self.split(shared, now);
+            for end in expiry.overdue_ends(&log, slot, &command) {
+                expiry.append_due(&mut log, end).map_err(Delay::LogFull)?;
             }
         }
         let body = [entry];

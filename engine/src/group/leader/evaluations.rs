@@ -32,6 +32,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::admission::{LARGE_COMMAND_BYTES_MAX, broken_limit, is_versioned_write};
+use super::borrows::Parts;
 use super::read_through::loads_first;
 use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::planted::{self, collections as bugs};
@@ -378,7 +379,13 @@ impl Leading<'_> {
 
     /// Whether a request must wait, whatever it needs itself: behind queued ones (I1), or for memory.
     #[inline]
-    fn is_held_back(&mut self, shared: &Shared, now: Instant, request: &Request<'_>, command: &Command<'_>) -> bool {
+    fn is_held_back(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: &Command<'_>,
+    ) -> bool {
         // The first request may be waiting for this very settlement.
         if command.op == Op::Settle && !self.leader.evaluations.is_suspended() {
             self.leader.evaluations.is_database_stalled = false;
@@ -389,7 +396,7 @@ impl Leading<'_> {
         let follows = self.leader.evaluations.len() > 0
             && (command.op.is_write()
                 || request.after > self.replica.log.last()
-                || self.disturbs_suspended(now, request.slot, command))
+                || self.disturbs_suspended(shared, now, request.slot, command))
             && !overtakes;
         follows || self.missing_room(shared, command, request.level).is_some()
     }
@@ -441,8 +448,10 @@ impl Leading<'_> {
                 }
                 let at = self.call_time(now, queued.since, queued.slot, inner);
                 let backlog = self.timer_backlog(at, queued.slot, inner);
-                let fired = backlog.map(|backlog| self.fire_timers(shared, at, queued.slot, backlog));
-                Ok(fired.map(|fired| fired.map_or(Step::LogFull, |index| Step::Wait(Some(index)))))
+                let Some(backlog) = backlog else { return Ok(None) };
+                let Parts { mut log, expiry, scheduler, .. } = self.split(shared, at);
+                let fired = expiry.fire_timers(&mut log, scheduler, queued.slot, backlog);
+                Ok(Some(fired.map_or(Step::LogFull, |index| Step::Wait(Some(index)))))
             }
         }
     }
@@ -641,7 +650,7 @@ impl Leading<'_> {
         if !self.leader.replication.may_read(self.replica.commit) {
             let step = Step::Wait(Some(applied.next()).filter(|next| *next <= self.replica.log.last()));
             return Ok((!is_early).then_some(step));
-        } else if self.may_have_overdue(now) && self.end_overdue(shared, now, (request.slot, command))?.is_none() {
+        } else if self.may_have_overdue(now) && self.end_overdue(shared, now, request.slot, command)?.is_none() {
             return Ok(Some(Step::LogFull));
         }
         let downtime_ns = self.leader.clock.unapplied_downtime_ns(&self.replica.state);

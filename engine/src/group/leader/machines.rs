@@ -24,7 +24,6 @@ use crate::machine::custom::{
     BLOCKED, Call, Callee, INSTANCE_BYTES_MAX, Instances, OVERHEAD_BYTES, OutputStream, SnapshotPart, TimerBacklog,
     Versioned,
 };
-use crate::storage::log::LogFull;
 
 /// What the active version of a machine declares for a call or an upgrade.
 struct Declaration {
@@ -93,25 +92,6 @@ impl Leading<'_> {
     pub(super) fn call_time(&self, now: Instant, since: Instant, slot: Slot, inner: &Command<'_>) -> Instant {
         let stamped_at = self.timer_backlog(now, slot, inner).and_then(|_| self.leader.clock.stamped_at());
         stamped_at.filter(|at| (since..now).contains(at)).unwrap_or(now)
-    }
-
-    /// Appends the next step of a backlog, and returns the entry to wait for. It also appends whatever else is due, in place of
-    /// the alarm, which would advance logged time.
-    pub(super) fn fire_timers(
-        &mut self,
-        shared: &mut Shared,
-        at: Instant,
-        slot: Slot,
-        backlog: TimerBacklog<'_>,
-    ) -> Result<LogIndex, LogFull> {
-        if self.leader.expiring <= self.replica.applied.index {
-            // Without a host that sets limits, the foreground's budget has no end.
-            let len_max = shared.scheduler.budget().steps_left().min(crate::config::EXPIRIES_PER_TURN);
-            self.end_due(shared, at, len_max)?;
-            let index = self.append_due(shared, at, (slot, backlog.wake().as_bytes().to_vec()))?;
-            self.leader.expiring = self.leader.expiring.max(index);
-        }
-        Ok(self.leader.expiring)
     }
 
     /// Appends the write that starts a journal, if its stream can take the records and has no other use.

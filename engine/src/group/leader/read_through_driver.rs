@@ -254,7 +254,7 @@ impl Leading<'_> {
         let Parts { own, cpu, facts, .. } = self.read_through(shared, now);
         let mut pass = own.begin_preparation(cpu, &facts, request);
         if pass.has_keys() && self.may_have_overdue(now) {
-            match self.end_overdue(shared, now, (request.slot, request.command))? {
+            match self.end_overdue(shared, now, request.slot, request.command)? {
                 None => return Ok(WriteDecision::AwaitLogRoom),
                 Some(end) if end > self.replica.applied.index => return Ok(WriteDecision::AwaitEntry(Some(end))),
                 Some(_) => {}

@@ -129,13 +129,19 @@ impl Leading<'_> {
     /// Whether the state after the last entry is what a logged read would see: no request is queued ahead of it, and no key of
     /// it has expired or lacks events.
     #[inline]
-    pub(in crate::group) fn is_last_entry_current(&mut self, now: Instant, slot: Slot, read: &Command<'_>) -> bool {
+    pub(in crate::group) fn is_last_entry_current(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        slot: Slot,
+        read: &Command<'_>,
+    ) -> bool {
         self.config.slots.contains(slot)
             && !self.leader.replication.is_closing()
             && self.leader.evaluations.is_idle()
             && !self.replica.state.misses_events(slot, read)
             && !self.follows_call(slot, read)
-            && (!self.may_have_overdue(now) || self.overdue_ends(now, slot, read).is_empty())
+            && !self.names_overdue(shared, now, slot, read)
     }
 
     /// Checks that this leader serves the slot, and that the command is within the limits.
@@ -215,7 +221,7 @@ impl Leading<'_> {
             }
         }
         if self.may_have_overdue(now) {
-            let Some(ended) = self.end_overdue(shared, now, (request.slot, command))? else {
+            let Some(ended) = self.end_overdue(shared, now, request.slot, command)? else {
                 return Ok(Submitted::LogFull);
             };
             after = after.max(ended);
@@ -386,8 +392,7 @@ impl Leading<'_> {
         if command.may_set_deadline() {
             let at = (request.slot, self.leader.clock.log_time(now));
             self.leader.clock.record_tick(command);
-            let count = self.leader.expiry.record_write(&self.leader.clock, &self.replica.state, id.index, at, command);
-            self.leader.record_deadlines(count);
+            self.leader.expiry.record_write(&self.leader.clock, &self.replica.state, id.index, at, command);
         }
         Ok(())
     }
@@ -581,6 +586,30 @@ impl Leading<'_> {
         serial: Serial,
     ) -> Result<EntryId, LogFull> {
         self.appender(shared, now).append_serial(entry, serial)
+    }
+
+    #[inline(always)]
+    pub(super) fn may_have_overdue(&self, now: Instant) -> bool {
+        self.leader.expiry.may_have_overdue(&self.leader.clock, &self.replica.state, now)
+    }
+
+    #[inline(always)]
+    pub(super) fn names_overdue(&mut self, shared: &mut Shared, now: Instant, slot: Slot, read: &Command<'_>) -> bool {
+        let Parts { mut log, expiry, .. } = self.split(shared, now);
+        expiry.names_overdue(&mut log, slot, read)
+    }
+
+    /// See [`Expiry::end_overdue`](super::expiry::Expiry::end_overdue).
+    #[inline(never)]
+    pub(super) fn end_overdue(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        slot: Slot,
+        command: &Command<'_>,
+    ) -> Result<Option<LogIndex>, Refusal> {
+        let Parts { mut log, expiry, .. } = self.split(shared, now);
+        expiry.end_overdue(&mut log, slot, command)
     }
 }
 

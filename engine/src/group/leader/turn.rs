@@ -4,15 +4,35 @@
 //! The leader's monotonic clock.
 
 use super::Leader;
+use super::borrows::Parts;
 use super::outages::Delays;
 use super::replication::{Status, Turn};
 use crate::base::time::{Instant, LogTime};
 use crate::group::output::Event;
 use crate::group::replication::notices::Urgency;
 use crate::group::waiting::Cause;
-use crate::group::{Leading, Shared};
+use crate::group::{Group, Leading, Role, Shared};
 use crate::storage::log::LogFull;
 use crate::storage::replica::Replica;
+
+impl Group {
+    /// Sweeps a queued group for as long as the budget lasts.
+    pub(crate) fn sweep(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
+        let Some(mut leading) = self.leading() else { return Ok(()) };
+        let Parts { mut log, expiry, scheduler, .. } = leading.split(shared, now);
+        expiry.sweep(&mut log, scheduler)
+    }
+
+    /// Returns how many deadlines it has set while it was behind, since its last slice.
+    pub(crate) fn sweep_debt(&self) -> usize {
+        if let Role::Leader(leader) = &self.role { leader.expiry.sweep_debt() } else { 0 }
+    }
+
+    /// Whether it leads, and has swept something that is not applied.
+    pub(crate) fn is_sweep_in_flight(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.expiry.is_sweep_in_flight(self.replica.applied.index))
+    }
+}
 
 impl Leading<'_> {
     /// Runs the timeouts and retries that are due.
@@ -34,7 +54,8 @@ impl Leading<'_> {
         self.replicator().retry_due(shared, now);
         let called = self.call_again(shared, now);
         let emitted = self.emit_due(shared, now);
-        self.sweep_or_queue(shared, now)?;
+        let Parts { mut log, expiry, scheduler, sweeps, .. } = self.split(shared, now);
+        expiry.sweep_or_queue(&mut log, scheduler, sweeps)?;
         self.advance_loads(shared, now)?;
         called.and(emitted)
     }

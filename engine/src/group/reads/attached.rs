@@ -51,7 +51,7 @@ impl Group {
         let id = leading.replica.log.last_id();
         let may_attach = id.index > index.commit
             && shared.waiting.check(Limit::All).is_ok()
-            && leading.is_last_entry_current(now, slot, command);
+            && leading.is_last_entry_current(shared, now, slot, command);
         if may_attach {
             let deadline = shared.deadline(now);
             let read = AttachedRead { id, token, slot, time: index.time, deadline };

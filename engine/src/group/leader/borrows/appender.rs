@@ -5,16 +5,22 @@
 
 use core::time::Duration;
 
-use crate::base::ids::{EntryId, Slot};
-use crate::base::time::{Instant, LogTime, nanos};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{EntryId, LogIndex, Slot};
+use crate::base::time::{Instant, LogTime, earlier, nanos};
 use crate::config::{GroupConfig, Settings};
+use crate::group::eviction::SharedEviction;
 use crate::group::leader::downtime::WallClock;
 use crate::group::leader::evaluations::Evaluations;
+use crate::group::leader::held_up::HeldUp;
 use crate::group::leader::outages::LogClock;
 use crate::group::leader::replication::Replication;
 use crate::group::leader::uncommitted::Uncommitted;
+use crate::group::output::Refusal;
+use crate::group::replication::links::Links;
 use crate::machine::command::{Command, Op};
 use crate::machine::keys::key_clock::KeyClock;
+use crate::machine::state::{State, SweepTime};
 use crate::protocol::entry::EntryKind;
 use crate::protocol::serial::Serial;
 use crate::storage::log::{EntryStamp, LogFull};
@@ -33,12 +39,18 @@ pub(in crate::group) struct Appender<'a> {
     pub(in crate::group) replication: &'a Replication,
     /// An entry of the leader's own may disturb these requests.
     pub(in crate::group) queue: &'a LazyBox<Evaluations>,
+    pub(super) held_up: &'a Option<Box<HeldUp>>,
+    pub(in crate::group) links: &'a Links,
+    pub(in crate::group) feature_version: FeatureVersion,
+    /// Whether the host submits chores.
+    pub(in crate::group) runs_chores: bool,
     pub(super) wall_clock: &'a Option<WallClock>,
     pub(super) replica: &'a mut Replica,
     pub(super) clock: &'a mut LogClock,
     pub(super) uncommitted: &'a mut Uncommitted,
     pub(super) pool: &'a mut Pool,
     pub(super) reserved_bytes: &'a mut usize,
+    pub(super) eviction: &'a mut SharedEviction,
 }
 
 impl Appender<'_> {
@@ -53,6 +65,7 @@ impl Appender<'_> {
             uncommitted: self.uncommitted,
             pool: self.pool,
             reserved_bytes: self.reserved_bytes,
+            eviction: self.eviction,
             ..*self
         }
     }
@@ -104,6 +117,59 @@ impl Appender<'_> {
         let lag_ns = self.key_clock().lag_ns(self.time(), unix_ns);
         let is_in_step = lag_ns.is_some_and(|lag_ns| lag_ns.unsigned_abs() < nanos(JUMP_MIN));
         if is_in_step { Ok(()) } else { self.at(self.now).anchor_key_clock(unix_ns) }
+    }
+
+    /// Tells the eviction policy of the keys that an entry of the leader's own writes.
+    pub(in crate::group) fn record_uses(&mut self, write: &Command<'_>) {
+        self.eviction.uses.record_command(write);
+    }
+
+    /// Records that the group takes no renewal until `until`, unless it appends one before.
+    pub(in crate::group) fn record_refusal(&mut self, until: Instant) {
+        self.clock.record_refusal(until);
+    }
+
+    /// Visits the ends that are due: up to `len_max` of each kind.
+    pub(in crate::group) fn visit_due(&mut self, at: SweepTime, len_max: usize, end: impl FnMut(Slot, &Command<'_>)) {
+        self.replica.state.ends_due_at(at, len_max, end);
+    }
+
+    /// Whether a write quorum can be reached.
+    pub(in crate::group) fn check_quorum(&self) -> Result<(), Refusal> {
+        self.replication.check_quorum(self.links, self.config)
+    }
+
+    /// Whether `len` more bytes would exceed the group's share of the log.
+    pub(in crate::group) fn exceeds_share(&self, len: usize) -> bool {
+        self.uncommitted.exceeds_share(self.settings, self.pool, self.replica, len)
+    }
+
+    #[inline(always)]
+    pub(in crate::group) fn replica(&self) -> &Replica {
+        self.replica
+    }
+
+    #[inline(always)]
+    pub(in crate::group) fn state(&self) -> &State {
+        &self.replica.state
+    }
+
+    #[inline(always)]
+    pub(in crate::group) fn applied(&self) -> LogIndex {
+        self.replica.applied.index
+    }
+
+    #[inline(always)]
+    pub(in crate::group) fn clock(&self) -> &LogClock {
+        self.clock
+    }
+
+    /// Returns the time by which leases end. A renewal may be among the requests that are queued or held up, and is in
+    /// time if it arrived in time.
+    pub(in crate::group) fn lease_time(&self) -> LogTime {
+        let time = self.clock.holder_time(self.now);
+        let held_up_since = self.held_up.as_ref().and_then(|held_up| held_up.since());
+        earlier(self.queue.backlog_since(), held_up_since).map_or(time, |since| time.min(self.clock.time_at(since)))
     }
 
     /// Returns the logged time of an entry that is appended now.

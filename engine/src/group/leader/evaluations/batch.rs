@@ -10,7 +10,7 @@ use core::panic::AssertUnwindSafe;
 use crate::base::ids::LogIndex;
 use crate::base::scheduler::DEFAULT_STEPS;
 use crate::base::time::Instant;
-use crate::group::leader::sweep::Sweep;
+use crate::group::leader::borrows::Parts;
 use crate::group::{Leading, Shared};
 use crate::machine::extension::evaluation::{Drafts, Evaluated};
 use crate::machine::keys::kv::Garbage;
@@ -67,9 +67,10 @@ impl Leading<'_> {
 
     #[cold]
     fn pause(&mut self, shared: &mut Shared, now: Instant, batch: &mut Batch) {
-        if batch.has_sliced && self.leader.sweep != Sweep::Prompt {
+        if batch.has_sliced && self.leader.expiry.is_behind() {
             // The next request may be suspended before the sweep's job has a turn. If the log is full, the sweep backs off.
-            _ = self.end_due(shared, now, DEFAULT_STEPS);
+            let Parts { mut log, expiry, scheduler, .. } = self.split(shared, now);
+            _ = expiry.end_due(&mut log, scheduler, DEFAULT_STEPS);
         }
         let (downtime_ns, last) =
             (self.leader.clock.unapplied_downtime_ns(&self.replica.state), self.replica.log.last());

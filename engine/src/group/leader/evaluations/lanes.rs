@@ -1,6 +1,6 @@
 //! Keeps the calls and queries that wait for a backlog of timers out of the queue, so that the rest of the group goes on.
 //!
-//! The [sweep](crate::group::leader::sweep) fires the timers meanwhile. A slot has one *lane*. Other requests of that slot join it
+//! The [sweep](crate::group::leader::expiry) fires the timers meanwhile. A slot has one *lane*. Other requests of that slot join it
 //! only if they must keep their [order](Order) with one in it. When the backlog has ended, the lane drains into the queue.
 //!
 //! A lane moves into the queue at once, where it holds up later writes, if a request must follow all slots, if the group closes,

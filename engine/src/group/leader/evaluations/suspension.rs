@@ -179,10 +179,15 @@ impl Leading<'_> {
     }
 
     /// Whether a read would append a watch or the end of something overdue, and so make a suspended request start again (I1).
-    pub(super) fn disturbs_suspended(&mut self, now: Instant, slot: Slot, read: &Command<'_>) -> bool {
+    pub(super) fn disturbs_suspended(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        slot: Slot,
+        read: &Command<'_>,
+    ) -> bool {
         self.leader.evaluations.is_suspended()
-            && (watches::is_request(read)
-                || (self.may_have_overdue(now) && !self.overdue_ends(now, slot, read).is_empty()))
+            && (watches::is_request(read) || self.names_overdue(shared, now, slot, read))
     }
 
     /// Submits a request that does not queue behind the suspended one: a read, or an operation on a version vector (I2).
