@@ -26,7 +26,6 @@ mod instance_repair;
 mod machines;
 mod outages;
 mod padding;
-mod quorum_requests;
 pub(super) mod quorums;
 pub(super) mod read_through;
 mod read_through_driver;

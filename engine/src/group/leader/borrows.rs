@@ -12,12 +12,14 @@ use std::collections::VecDeque;
 
 use super::Leader;
 use super::expiry::Expiry;
+use super::quorums::{QuorumRequests, Quorums, SharedQuorums};
 use super::replication::Replicator;
 use crate::base::ids::GroupId;
 use crate::base::scheduler::Scheduler;
 use crate::base::time::Instant;
 use crate::group::reads::readers::ReaderLeases;
 use crate::group::{Leading, Shared};
+use crate::util::lazy_box::LazyBox;
 
 pub(in crate::group) use appender::{Appender, NewEntry};
 pub(in crate::group) use room::Room;
@@ -30,6 +32,8 @@ pub(super) struct Parts<'a> {
     pub(super) expiry: &'a mut Expiry,
     pub(super) scheduler: &'a mut Scheduler,
     pub(super) sweeps: &'a mut VecDeque<(GroupId, Instant)>,
+    pub(super) quorums: &'a mut LazyBox<QuorumRequests>,
+    pub(super) cpu_quorums: &'a mut SharedQuorums,
 }
 
 impl Leading<'_> {
@@ -63,7 +67,15 @@ impl Leading<'_> {
             readers: self.readers,
             coherence: &mut leader.coherence,
         };
-        Parts { log, waiters, expiry: &mut leader.expiry, scheduler: &mut shared.scheduler, sweeps: &mut shared.sweeps }
+        Parts {
+            log,
+            waiters,
+            expiry: &mut leader.expiry,
+            scheduler: &mut shared.scheduler,
+            sweeps: &mut shared.sweeps,
+            quorums: &mut leader.quorums,
+            cpu_quorums: &mut shared.quorums,
+        }
     }
 
     #[inline(always)]
@@ -107,5 +119,12 @@ impl Leading<'_> {
             config: self.config,
             replica: self.replica,
         }
+    }
+
+    #[inline(always)]
+    pub(super) fn quorums<'a>(&'a mut self, shared: &'a mut Shared, now: Instant) -> Quorums<'a> {
+        let me = shared.me.node;
+        let Parts { log, waiters, quorums, cpu_quorums, .. } = self.split(shared, now);
+        Quorums { own: quorums, cpu: cpu_quorums, me, log, waiters }
     }
 }

@@ -1,5 +1,5 @@
 //! The leader's rules for [per-request quorums](crate::quorum): requests that name how many members they wait for.
-//! [`quorum_requests`](super::quorum_requests) supplies the facts and performs the decisions.
+//! [`Quorums`] supplies the facts and performs the decisions.
 //!
 //! # Invariants
 //! *Single reply*: a decision on a request also removes it.
@@ -10,6 +10,7 @@
 
 mod decision;
 mod reads;
+mod requests;
 mod rounds;
 mod writes;
 
@@ -23,11 +24,12 @@ use crate::machine::answer::AnswerSink;
 use crate::quorum::meter::RoundTimer;
 use crate::quorum::{QuorumConfig, QuorumCounts, QuorumPolicy};
 use crate::util::lazy_box::Empty;
+use reads::Reads;
+use writes::Writes;
 
-pub(super) use decision::Decision;
-pub(super) use reads::{EvaluatedRead, ReadFacts, Reads};
+pub(super) use requests::Quorums;
 pub(super) use rounds::RoundFacts;
-pub(super) use writes::{NewWrite, WriteFacts, Writes};
+pub(super) use writes::NewWrite;
 
 /// The quorum requests that wait at one leader.
 #[derive(Debug, Default, Hash)]
@@ -41,14 +43,6 @@ impl Empty for QuorumRequests {
 }
 
 impl QuorumRequests {
-    pub(super) fn reads_mut(&mut self) -> &mut Reads {
-        &mut self.reads
-    }
-
-    pub(super) fn writes_mut(&mut self) -> &mut Writes {
-        &mut self.writes
-    }
-
     /// Returns where the answer of the entry at `index` goes: nowhere, unless it is a quorum write that waits.
     #[inline]
     pub(super) fn answer_sink(&mut self, index: LogIndex) -> AnswerSink<'_> {
@@ -75,7 +69,7 @@ pub(crate) struct SharedQuorums {
 }
 
 /// Returns the cluster's configuration, or that of the group if the host has set no policy.
-pub(super) fn cluster_config(policy: Option<&QuorumPolicy>, group: &GroupConfig) -> QuorumConfig {
+fn cluster_config(policy: Option<&QuorumPolicy>, group: &GroupConfig) -> QuorumConfig {
     policy.map_or_else(|| QuorumConfig::initial(group.members.len(), group.write_quorum), QuorumPolicy::config)
 }
 

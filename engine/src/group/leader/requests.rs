@@ -7,6 +7,7 @@ use core::ops::Range;
 
 use super::admission::broken_limit;
 use super::borrows::Parts;
+use super::quorums::NewWrite;
 use super::read_through::Rank;
 use super::replication::Status;
 use super::wait_queues::gives_up_lease;
@@ -30,6 +31,7 @@ use crate::machine::extension::quorum::QuorumCommand;
 use crate::machine::extension::{self, transaction};
 use crate::machine::proposed;
 use crate::protocol::serial::Serial;
+use crate::quorum::WriteQuorum;
 use crate::storage::log::LogFull;
 use crate::storage::replica::{Replica, WatchScan};
 use crate::util::sync::pool::Pool;
@@ -235,7 +237,7 @@ impl Leading<'_> {
             RequestKind::Quorum
                 if let Some(QuorumCommand::Set { quorum, .. }) = QuorumCommand::of(classified.inner()) =>
             {
-                self.submit_quorum_write(shared, now, request, (*command, quorum))
+                self.submit_quorum_write(shared, now, request, *command, quorum)
             }
             RequestKind::Call if let Some(call) = Versioned::of(command) => {
                 self.submit_call(shared, now, (request, classified), call)
@@ -518,7 +520,7 @@ impl Leading<'_> {
             return;
         }
         if let Some(QuorumCommand::Get { key, options }) = QuorumCommand::of(command) {
-            return self.begin_quorum_read(shared, now, (token, level), (key, options));
+            return self.quorums(shared, now).begin_read(token, level, key, options);
         }
         // A pending request's status uses the last logged time, because the next leader's clock may be behind this
         // one's. So do listings, which skip expired items.
@@ -610,6 +612,37 @@ impl Leading<'_> {
     ) -> Result<Option<LogIndex>, Refusal> {
         let Parts { mut log, expiry, .. } = self.split(shared, now);
         expiry.end_overdue(&mut log, slot, command)
+    }
+
+    /// Submits a command that is, carries or settles a quorum write.
+    #[inline(never)]
+    fn submit_quorum_write(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: Command<'_>,
+        quorum: WriteQuorum,
+    ) -> Result<Submitted, Refusal> {
+        let Request { token, level, .. } = *request;
+        let is_inquiry = shared.serials.of(token).is_inquiry();
+        let plan = match self.quorums(shared, now).plan_write(NewWrite { op: command.op, level, quorum, is_inquiry }) {
+            Ok(Some(plan)) => plan,
+            Ok(None) => return self.submit_write(shared, now, request, command),
+            Err(error) => {
+                self.quorums(shared, now).reject(token, error);
+                return Ok(Submitted::Taken);
+            }
+        };
+        let growth = self.room(shared).check(&command)?;
+        if self.pin_keys(shared, now, &command).is_err() {
+            return Ok(Submitted::LogFull);
+        }
+        let body = [request.command];
+        let entry = NewEntry::command(request.slot, &body, growth);
+        let Ok(id) = self.append_for(shared, now, token, &entry) else { return Ok(Submitted::LogFull) };
+        self.quorums(shared, now).await_write(token, id, plan);
+        Ok(Submitted::Taken)
     }
 }
 

@@ -6,6 +6,7 @@
 use super::Leader;
 use super::borrows::Parts;
 use super::outages::Delays;
+use super::quorums::RoundFacts;
 use super::replication::{Status, Turn};
 use crate::base::time::{Instant, LogTime};
 use crate::group::output::Event;
@@ -93,7 +94,10 @@ impl Leading<'_> {
             self.continue_waking(shared, now);
         }
         self.end_read_through_turn(shared, now);
-        let awaits_confirmation = self.advance_quorums(shared, now);
+        let awaits_confirmation = self.leader.quorums.len() > 0 && self.advance_quorums(shared, now);
+        if shared.quorums.timer.is_active(now) {
+            self.time_round(shared, now);
+        }
         let wants_lease = self.leader.replication.begin_sending();
         let urgency = if shared.has_lazy_followers() {
             // Attached reads add nothing to an append.
@@ -186,5 +190,32 @@ impl Leading<'_> {
             waits_since = record_waits(self.leader, self.replica);
         }
         self.leader.clock.plan_outage(&shared.settings, self.replica, now, waits_since, limit);
+    }
+
+    /// Completes quorum requests. Returns whether a read waits for a write quorum.
+    #[inline(never)]
+    fn advance_quorums(&mut self, shared: &mut Shared, now: Instant) -> bool {
+        let needs = self.quorums(shared, now).advance();
+        if needs.begins_round {
+            self.leader.replication.request_lease();
+        }
+        needs.awaits_write_quorum
+    }
+
+    #[cold]
+    fn time_round(&mut self, shared: &mut Shared, now: Instant) {
+        let facts = RoundFacts {
+            group: self.config.group,
+            peers: self.leader.replication.peers(),
+            reachable: self.leader.replication.reachable(&shared.links),
+            last: self.replica.log.last(),
+            is_serving: self.leader.replication.is_serving(self.replica.commit),
+            wants_lease: self.leader.replication.wants_lease(),
+        };
+        let has_begun = facts.advance(&mut shared.quorums.timer, now);
+        // A round measures the members, not the wait for a batch.
+        if has_begun && shared.has_lazy_followers() {
+            self.leader.replication.request_lease();
+        }
     }
 }

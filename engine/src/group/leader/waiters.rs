@@ -103,8 +103,8 @@ impl Leading<'_> {
                 return waiters.on_acks_failed(&log, AckPlace::new(need, index, key), waiter.token, cause);
             }
             Kind::Blocked => return self.on_blocked_failed(shared, key, waiter, cause),
-            Kind::QuorumRead => return self.on_quorum_read_failed(shared, key, waiter, cause),
-            Kind::QuorumWrite => return self.on_quorum_write_failed(shared, key, waiter, cause),
+            Kind::QuorumRead => return self.quorums(shared, now).on_read_failed(key, waiter.token, cause),
+            Kind::QuorumWrite => return self.quorums(shared, now).on_write_failed(key, waiter.token, cause),
             Kind::Miss => return self.on_miss_failed(shared, key, waiter, cause),
             // A stale key is skipped, and a leader has no orphans.
             Kind::HeldUp | Kind::Orphan => {}

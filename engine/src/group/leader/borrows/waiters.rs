@@ -1,12 +1,14 @@
 //! The right to have requests wait at a leader, and to answer them.
 
-use crate::base::ids::EntryId;
+use super::appender::Appender;
+use crate::base::ids::{EntryId, LogIndex};
 use crate::base::time::Instant;
 use crate::config::{GroupConfig, Settings};
 use crate::group::output::{Ended, OutputQueue, Refusal, Token};
 use crate::group::reads::readers::{Coherence, HeldAnswer, Readers};
 use crate::group::waiting::{Limit, OVERLOADED, SharedWaiting, Waiter, WaiterKey, WaitingList};
 use crate::machine::answer::AnswerSink;
+use crate::machine::command::Command;
 
 /// A leader's [waiting list](crate::group::waiting), borrowed together with the outputs of its CPU.
 pub(in crate::group) struct Waiters<'a> {
@@ -63,5 +65,24 @@ impl Waiters<'_> {
     /// Has an answer wait until its entry is coherent, without checking a limit.
     pub(in crate::group) fn hold(&mut self, held: HeldAnswer) {
         self.coherence.hold(held, |waiter| self.list.admit(self.cpu, self.config.group, waiter));
+    }
+
+    /// Whether a read would show what is not coherent yet.
+    pub(in crate::group) fn is_ahead(&self, log: &Appender<'_>, command: &Command<'_>) -> bool {
+        self.coherence.is_ahead(self.readers, log.replica, log.pool, command)
+    }
+
+    /// Returns the last coherent entry, if there are readers.
+    pub(in crate::group) fn coherent_index(&self) -> Option<LogIndex> {
+        (!self.readers.is_empty()).then(|| self.coherence.through())
+    }
+
+    /// Returns the bytes of the held answers.
+    pub(in crate::group) fn held_bytes(&self) -> usize {
+        self.coherence.held_bytes
+    }
+
+    pub(in crate::group) fn publish(&mut self, channel: &[u8], message: &[u8]) {
+        self.outputs.publish(&[channel], message);
     }
 }
