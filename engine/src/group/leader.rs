@@ -36,6 +36,7 @@ mod turn;
 mod uncommitted;
 pub(super) mod wait_queues;
 mod waiters;
+mod waking;
 mod watches;
 
 use super::outboxes::Broadcast;

@@ -100,7 +100,7 @@ impl Leading<'_> {
     #[inline(never)]
     fn apply_waking(&mut self, shared: &mut Shared, now: Instant, through: LogIndex, allowance: Allowance) -> Stop {
         loop {
-            let (last, topics) = self.find_waking_entry(shared, through);
+            let (last, topics) = self.leader.wait_queues.find_waking_entry(self.replica, &shared.pool, through);
             let stop = self.apply_short(shared, now, last, allowance);
             if stop != Stop::Done {
                 return stop;

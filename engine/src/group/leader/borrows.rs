@@ -14,6 +14,7 @@ use super::Leader;
 use super::expiry::Expiry;
 use super::quorums::{QuorumRequests, Quorums, SharedQuorums};
 use super::replication::Replicator;
+use super::wait_queues::WaitQueues;
 use crate::base::ids::GroupId;
 use crate::base::scheduler::Scheduler;
 use crate::base::time::Instant;
@@ -23,7 +24,7 @@ use crate::util::lazy_box::LazyBox;
 
 pub(in crate::group) use appender::{Appender, NewEntry};
 pub(in crate::group) use room::Room;
-pub(in crate::group) use waiters::Waiters;
+pub(in crate::group) use waiters::{Read, Waiters};
 
 /// The disjoint borrows of a leader. Take the ones that a call needs.
 pub(super) struct Parts<'a> {
@@ -34,6 +35,7 @@ pub(super) struct Parts<'a> {
     pub(super) sweeps: &'a mut VecDeque<(GroupId, Instant)>,
     pub(super) quorums: &'a mut LazyBox<QuorumRequests>,
     pub(super) cpu_quorums: &'a mut SharedQuorums,
+    pub(super) wait_queues: &'a mut LazyBox<WaitQueues>,
 }
 
 impl Leading<'_> {
@@ -61,6 +63,7 @@ impl Leading<'_> {
         let waiters = Waiters {
             config: self.config,
             settings: &shared.settings,
+            serials: &shared.serials,
             list: &mut leader.waiting,
             cpu: &mut shared.waiting,
             outputs: &mut shared.outputs,
@@ -75,6 +78,7 @@ impl Leading<'_> {
             sweeps: &mut shared.sweeps,
             quorums: &mut leader.quorums,
             cpu_quorums: &mut shared.quorums,
+            wait_queues: &mut leader.wait_queues,
         }
     }
 

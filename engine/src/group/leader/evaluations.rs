@@ -276,7 +276,7 @@ impl Leading<'_> {
         if is_versioned_write(command) && !planted::is(planted::versions::OPERATION_QUEUED) {
             return None;
         } else if let Some(holder) = Holder::of(command) {
-            self.record_reservation(shared, now, (request.slot, holder), command);
+            self.record_reservation(shared, now, request.slot, holder, command);
             return None;
         }
         let needs_draft =

@@ -6,11 +6,11 @@
 use core::ops::Range;
 
 use super::admission::broken_limit;
-use super::borrows::Parts;
+use super::borrows::{Parts, Read};
 use super::quorums::NewWrite;
 use super::read_through::Rank;
 use super::replication::Status;
-use super::wait_queues::gives_up_lease;
+use super::wait_queues::{Awaited, gives_up_lease};
 use super::{Leader, NewEntry};
 use crate::base::ids::{EntryId, LogIndex, ReplicaId, Slot};
 use crate::base::planted;
@@ -353,7 +353,8 @@ impl Leading<'_> {
             return Ok(Submitted::LogFull);
         }
         if command.patience_ns() > 0 {
-            return self.submit_blocking(shared, now, request, &command);
+            let Parts { mut log, mut waiters, wait_queues, .. } = self.split(shared, now);
+            return wait_queues.submit(&mut log, &mut waiters, request, &command);
         }
         if command.op == Op::LeaseRenew && self.renew(shared, now, request.token, command.value) {
             return Ok(Submitted::Taken);
@@ -374,7 +375,9 @@ impl Leading<'_> {
         }
         if gives_up_lease(&command) {
             shared.eviction.uses.record_staged(&self.replica.state, request.slot, &command);
-            self.call_next(shared, now, request.slot, command.routing_key());
+            if !self.leader.wait_queues.is_empty() {
+                self.call_first(shared, now, Awaited::Lease(request.slot, command.routing_key().to_vec()));
+            }
         }
         Ok(Submitted::Taken)
     }
@@ -412,7 +415,7 @@ impl Leading<'_> {
         match level {
             Level::Accepted => shared.outputs.reply(token, Ended::Accepted { id }),
             Level::Commit | Level::Coherent | Level::Sink | Level::Restored | Level::Decided => {
-                self.await_commit(shared, now, id.index, token);
+                self.waiters(shared).await_commit(now, id.index, token);
                 if level == Level::Coherent {
                     self.leader.waiting.mark_coherent();
                 }
@@ -515,7 +518,7 @@ impl Leading<'_> {
         if (self.replica.state.has_events()
             && (self.try_resume_ahead(shared, now, (token, level), command)
                 || self.try_refuse_positions(shared, now, token, command)))
-            || self.park_read(shared, now, (token, level), command)
+            || self.park_read(shared, now, Read { token, level, command })
         {
             return;
         }

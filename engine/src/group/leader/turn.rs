@@ -53,7 +53,10 @@ impl Leading<'_> {
             self.fail_waiters(shared, Cause::Timeout(now), |rules| rules.ends_on_quorum_loss);
         }
         self.replicator().retry_due(shared, now);
-        let called = self.call_again(shared, now);
+        if self.leader.wait_queues.existing_mut().is_some_and(|queues| queues.on_alarm(now)) {
+            self.call_freed(shared, now);
+        }
+        let called = self.leader.wait_queues.log_full().map_or(Ok(()), Err);
         let emitted = self.emit_due(shared, now);
         let Parts { mut log, expiry, scheduler, sweeps, .. } = self.split(shared, now);
         expiry.sweep_or_queue(&mut log, scheduler, sweeps)?;

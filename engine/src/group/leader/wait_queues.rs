@@ -1,4 +1,4 @@
-//! Decides when blocked lease requests and blocked reads run. [`blocking`](super::blocking) performs the decisions.
+//! Decides when blocked lease requests and blocked reads run. [`blocking`](super::blocking) and [`waking`](super::waking) perform the decisions.
 //!
 //! The queues are not replicated. When a lease may be free, the leader *calls* the first waiter by appending its
 //! request. If the lease turns out to be taken when that entry is applied, the waiter returns to its old position.

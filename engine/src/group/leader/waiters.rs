@@ -7,10 +7,10 @@
 mod tests;
 
 use super::borrows::Parts;
-use crate::base::ids::{EntryId, LogIndex};
+use crate::base::ids::EntryId;
 use crate::base::planted;
 use crate::base::time::Instant;
-use crate::group::output::{Ended, Refusal, Token};
+use crate::group::output::{Ended, Refusal};
 use crate::group::waiting::{AckPlace, Cause, Kind, Lack, OVERLOADED, Reply, Rules, Waiter, WaiterKey, WriteWaiter};
 use crate::group::{Leading, Shared};
 use crate::util::lazy_box::LazyBox;
@@ -20,13 +20,6 @@ impl Leading<'_> {
     #[inline]
     pub(in crate::group) fn admit(&mut self, shared: &mut Shared, waiter: Waiter) -> WaiterKey {
         self.leader.waiting.admit(&mut shared.waiting, self.config.group, waiter)
-    }
-
-    /// Has a plain write wait for the commit of its entry.
-    #[inline(always)]
-    pub(in crate::group) fn await_commit(&mut self, shared: &mut Shared, now: Instant, index: LogIndex, token: Token) {
-        let deadline = shared.deadline(now);
-        self.leader.waiting.push_write(&mut shared.waiting, WriteWaiter { index, token, deadline });
     }
 
     /// Ends a wait; the caller owes the reply. Take a request before running it, or a panic could refuse it after its effect.

@@ -124,6 +124,11 @@ impl Appender<'_> {
         self.eviction.uses.record_command(write);
     }
 
+    /// Records the write of the last entry, whose deadline may need protection from an outage.
+    pub(in crate::group) fn record_appended(&mut self, slot: Slot, write: &Command<'_>) {
+        self.clock.record_appended(self.replica, slot, write);
+    }
+
     /// Records that the group takes no renewal until `until`, unless it appends one before.
     pub(in crate::group) fn record_refusal(&mut self, until: Instant) {
         self.clock.record_refusal(until);

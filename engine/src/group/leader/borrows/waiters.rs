@@ -6,14 +6,18 @@ use crate::base::time::Instant;
 use crate::config::{GroupConfig, Settings};
 use crate::group::output::{Ended, OutputQueue, Refusal, Token};
 use crate::group::reads::readers::{Coherence, HeldAnswer, Readers};
-use crate::group::waiting::{Limit, OVERLOADED, SharedWaiting, Waiter, WaiterKey, WaitingList};
+use crate::group::serials::Serials;
+use crate::group::waiting::waiter::Level;
+use crate::group::waiting::{Limit, OVERLOADED, SharedWaiting, Waiter, WaiterKey, WaitingList, WriteWaiter};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
+use crate::protocol::serial::Serial;
 
 /// A leader's [waiting list](crate::group::waiting), borrowed together with the outputs of its CPU.
 pub(in crate::group) struct Waiters<'a> {
     pub(super) config: &'a GroupConfig,
     pub(super) settings: &'a Settings,
+    pub(super) serials: &'a Serials,
     pub(super) list: &'a mut WaitingList,
     pub(super) cpu: &'a mut SharedWaiting,
     pub(super) outputs: &'a mut OutputQueue,
@@ -29,6 +33,7 @@ impl Waiters<'_> {
     }
 
     /// Returns when a request that arrives at `now` times out.
+    #[inline(always)]
     pub(in crate::group) fn deadline(&self, now: Instant) -> Instant {
         now.saturating_add(self.settings.request_timeout)
     }
@@ -36,6 +41,16 @@ impl Waiters<'_> {
     /// Has a request wait. The caller has checked the limit, unless the request comes from another wait.
     pub(in crate::group) fn admit(&mut self, waiter: Waiter) -> WaiterKey {
         self.list.admit(self.cpu, self.config.group, waiter)
+    }
+
+    /// Has a plain write wait for the commit of its entry.
+    #[inline(always)]
+    pub(in crate::group) fn await_commit(&mut self, now: Instant, index: LogIndex, token: Token) {
+        self.list.push_write(self.cpu, WriteWaiter { index, token, deadline: self.deadline(now) });
+    }
+
+    pub(in crate::group) fn serial_of(&self, token: Token) -> Serial {
+        self.serials.of(token)
     }
 
     /// Ends a wait; the caller owes the reply.
@@ -85,4 +100,12 @@ impl Waiters<'_> {
     pub(in crate::group) fn publish(&mut self, channel: &[u8], message: &[u8]) {
         self.outputs.publish(&[channel], message);
     }
+}
+
+/// A read of a client, with where its answer goes.
+#[derive(Clone, Copy)]
+pub(in crate::group) struct Read<'a> {
+    pub(in crate::group) token: Token,
+    pub(in crate::group) level: Level,
+    pub(in crate::group) command: &'a Command<'a>,
 }

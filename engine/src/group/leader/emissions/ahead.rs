@@ -4,19 +4,18 @@
 //! undone, provided that all replicas have the same events and every leader gives them the same ids. Where the leader cannot
 //! foresee the ids, the reader waits for the emit entry.
 
-use std::collections::BTreeSet;
-
 use super::scope_of;
-use crate::base::ids::{LogIndex, Slot};
+use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
+use crate::group::leader::borrows::{Parts, Read};
 use crate::group::output::{Ended, Token};
 use crate::group::waiting::{OVERLOADED, WaiterKey};
 use crate::group::{Leading, Level, Request, Shared};
 use crate::machine::answer::AnswerSink;
 use crate::machine::collections::{Tail, TailRead};
 use crate::machine::command::Command;
-use crate::machine::custom::{Instances, may_add_events, wants_positions};
+use crate::machine::custom::{Instances, wants_positions};
 
 impl Leading<'_> {
     /// Answers or blocks a new read, if it would otherwise wait only for an emit entry. Returns whether it did.
@@ -84,21 +83,6 @@ impl Leading<'_> {
         is_uncertain
     }
 
-    /// Has the reads checked again that are blocked on a stream for which the applied entries from `first` on have events.
-    pub(in crate::group::leader) fn record_events(&mut self, shared: &Shared, first: LogIndex) {
-        let replica = &*self.replica;
-        let (instances, mut streams) = (replica.state.module::<Instances>(), BTreeSet::new());
-        replica.visit_until(&shared.pool, first, replica.applied.index, |entry| {
-            if let Some(input) = Command::decode(entry.body()).ok().filter(may_add_events) {
-                let slot = entry.slot();
-                streams.extend(instances.pending_streams(slot, input.routing_key()).map(|stream| (slot, stream)));
-            }
-        });
-        for (slot, stream) in streams {
-            self.leader.wait_queues.on_events(slot, stream);
-        }
-    }
-
     /// Whether a reader has had events that are still pending, so that the stored stream cannot answer it.
     pub(in crate::group::leader) fn has_read_ahead(&self, slot: Slot, read: &Command<'_>) -> bool {
         let state = &self.replica.state;
@@ -142,7 +126,8 @@ impl Leading<'_> {
             });
             return true;
         };
-        self.park_on(shared, now, (token, level), (command, topic));
+        let Parts { mut waiters, wait_queues, .. } = self.split(shared, now);
+        wait_queues.park(&mut waiters, now, Read { token, level, command }, topic);
         true
     }
 
