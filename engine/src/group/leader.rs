@@ -80,7 +80,7 @@ pub(super) struct Leader {
     pub(super) coherence: Coherence,
     pub(super) clock: LogClock,
     pub(super) expiry: Expiry,
-    emissions: LazyBox<Emissions>,
+    pub(super) emissions: LazyBox<Emissions>,
     /// Whether reads that could be answered were left for the next turn, which is to come at once.
     pub(super) has_ready_reads: bool,
     /// The last eviction that it has appended.

@@ -11,6 +11,7 @@ mod waiters;
 use std::collections::VecDeque;
 
 use super::Leader;
+use super::emissions::Emissions;
 use super::expiry::Expiry;
 use super::quorums::{QuorumRequests, Quorums, SharedQuorums};
 use super::replication::Replicator;
@@ -36,6 +37,7 @@ pub(super) struct Parts<'a> {
     pub(super) quorums: &'a mut LazyBox<QuorumRequests>,
     pub(super) cpu_quorums: &'a mut SharedQuorums,
     pub(super) wait_queues: &'a mut LazyBox<WaitQueues>,
+    pub(super) emissions: &'a mut LazyBox<Emissions>,
 }
 
 impl Leading<'_> {
@@ -79,6 +81,7 @@ impl Leading<'_> {
             quorums: &mut leader.quorums,
             cpu_quorums: &mut shared.quorums,
             wait_queues: &mut leader.wait_queues,
+            emissions: &mut leader.emissions,
         }
     }
 

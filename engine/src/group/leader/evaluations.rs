@@ -33,6 +33,7 @@ use std::sync::Arc;
 
 use super::admission::{LARGE_COMMAND_BYTES_MAX, broken_limit, is_versioned_write};
 use super::borrows::Parts;
+use super::emissions::has_machines_or_events;
 use super::read_through::loads_first;
 use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::planted::{self, collections as bugs};
@@ -295,7 +296,7 @@ impl Leading<'_> {
         let waits = is_evaluated
             || needs_keys
             || is_held_back
-            || self.await_events(shared, now, (request.slot, request.after), command).is_some()
+            || self.await_events(shared, now, request.slot, request.after, command).is_some()
             || (is_complex && self.depends_on_entry(shared, request.slot, classified, scan))
             || self.leader.wait_queues.reservations().concern(request.slot, command);
         waits.then_some(Needs { evaluation: is_evaluated, keys: needs_keys, lane })
@@ -316,7 +317,8 @@ impl Leading<'_> {
         let needs_keys = shared.read_through.concerns(command);
         let waits = needs_keys
             || is_held_back
-            || (self.has_machines_or_events(shared) && self.follows_switch(inner))
+            || (has_machines_or_events(&shared.settings, &self.replica.state)
+                && self.leader.emissions.follows_switch(self.replica, inner))
             || self.awaited_clock(inner).is_some()
             || self.leader.wait_queues.reservations().concern(request.slot, command);
         waits.then_some(Needs { evaluation: false, keys: needs_keys, lane })
@@ -418,7 +420,7 @@ impl Leading<'_> {
         queued: &mut Queued,
     ) -> Result<Option<Step>, Refusal> {
         let (command, inner) = (request.command, request.inner());
-        if let Some(step) = self.await_events(shared, now, (queued.slot, queued.after), command) {
+        if let Some(step) = self.await_events(shared, now, queued.slot, queued.after, command) {
             return Ok(Some(step));
         }
         let waited = now.since(queued.since);
@@ -765,6 +767,24 @@ impl Leading<'_> {
         shared.evaluations.buffers.recycle([bytes]);
         shared.evaluations.buffers.recycle(evaluated.into_buffers());
         Ok(Step::Done)
+    }
+
+    /// Emits the events that a request must follow, or returns what it has to wait for.
+    #[inline]
+    fn await_events(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        slot: Slot,
+        after: LogIndex,
+        command: &Command<'_>,
+    ) -> Option<Step> {
+        // The first queued request may be waiting for this very settlement.
+        if !has_machines_or_events(&shared.settings, &self.replica.state) || command.op == Op::Settle {
+            return None;
+        }
+        let Parts { mut log, emissions, expiry, .. } = self.split(shared, now);
+        emissions.await_events(&mut log, expiry, slot, after, command)
     }
 }
 

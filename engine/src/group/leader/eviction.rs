@@ -47,7 +47,7 @@ impl Leading<'_> {
                 && state.keys().item(key).is_some()
                 && !state.is_fenced(slot, key)
                 && !unapplied.may_change(slot, key)
-                && !self.expects_events(slot, key)
+                && !self.leader.emissions.expects_events(self.replica, slot, key)
                 && (!shared.read_through.has(key) || self.leader.read_through.may_evict(state, key));
             if !may_go {
                 continue;

@@ -12,7 +12,7 @@ use core::ops::Range;
 use std::sync::Arc;
 
 use super::NewEntry;
-use super::emissions::{Admission, event_bytes};
+use super::emissions::{Admission, StreamCall, event_bytes};
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
@@ -105,7 +105,7 @@ impl Leading<'_> {
         let (state, streams) = (&self.replica.state, [journal]);
         let instances = state.module::<Instances>();
         let callee = instances.callee(request.slot, command.routing_key());
-        let checked = self.check_streams(shared, callee, &streams);
+        let checked = self.leader.emissions.check_streams(&self.room(shared), callee, &streams);
         if let Err(obstacle) = checked.and_then(|_| instances.check_journal(state.keys(), callee, &streams[0].key)) {
             return Ok(self.answer_obstacle(shared, request.token, &obstacle));
         }
@@ -130,7 +130,8 @@ impl Leading<'_> {
         let admission = if streams.is_empty() {
             Admission::Run(self.room(shared).check_with(command, declared)?, None)
         } else {
-            self.admit_call(shared, now, (callee, command), (streams, declared))?
+            let call = StreamCall { callee, command, streams, declared };
+            self.leader.emissions.admit_call(&self.room(shared), self.leader.clock.log_time(now), &call)?
         };
         let (growth, mark, open_at) = match admission {
             Admission::Run(growth, open_at) => (growth, 0, open_at),

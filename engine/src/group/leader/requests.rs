@@ -6,7 +6,8 @@
 use core::ops::Range;
 
 use super::admission::broken_limit;
-use super::borrows::{Parts, Read};
+use super::borrows::{Appender, Parts, Read, Waiters};
+use super::emissions::{Ahead, Emissions, check_deletion};
 use super::quorums::NewWrite;
 use super::read_through::Rank;
 use super::replication::Status;
@@ -24,9 +25,10 @@ use crate::group::{Leading, Level, Request, Shared, Submitted};
 use crate::machine::answer::AnswerSink;
 use crate::machine::application::lane;
 use crate::machine::classified::{Classified, RequestKind, is_plain_write};
+use crate::machine::collections::TailRead;
 use crate::machine::command::{Command, Op, limit_at};
 use crate::machine::custom::journal::Switch;
-use crate::machine::custom::{SnapshotPart, Versioned};
+use crate::machine::custom::{Obstacle, SnapshotPart, Versioned};
 use crate::machine::extension::quorum::QuorumCommand;
 use crate::machine::extension::{self, transaction};
 use crate::machine::proposed;
@@ -125,7 +127,15 @@ impl Leading<'_> {
 
     #[inline(always)]
     fn may_append_at_once(&self, shared: &Shared, now: Instant, slot: Slot, write: &Command<'_>) -> bool {
-        self.leader.evaluations.is_idle() && !self.may_have_overdue(now) && !self.may_follow_events(shared, slot, write)
+        self.leader.evaluations.is_idle()
+            && !self.may_have_overdue(now)
+            && !self.leader.emissions.may_follow_events(
+                self.replica,
+                &shared.settings,
+                &self.leader.replication,
+                slot,
+                write,
+            )
     }
 
     /// Whether the state after the last entry is what a logged read would see: no request is queued ahead of it, and no key of
@@ -142,7 +152,7 @@ impl Leading<'_> {
             && !self.leader.replication.is_closing()
             && self.leader.evaluations.is_idle()
             && !self.replica.state.misses_events(slot, read)
-            && !self.follows_call(slot, read)
+            && !self.leader.emissions.follows_call(self.replica, slot, read)
             && !self.names_overdue(shared, now, slot, read)
     }
 
@@ -216,7 +226,7 @@ impl Leading<'_> {
         let mut after = request.after;
         // A call deletes no instance and accesses no stream.
         if self.replica.state.has_events() && classified.kind != RequestKind::Call {
-            if let Err(obstacle) = self.check_deletion(shared, request.slot, command) {
+            if let Err(obstacle) = check_deletion(&self.room(shared), request.slot, command) {
                 return Ok(self.answer_obstacle(shared, request.token, &obstacle));
             } else if self.replica.state.misses_events(request.slot, command) {
                 after = after.max(self.leader.emissions.last());
@@ -516,8 +526,7 @@ impl Leading<'_> {
             return self.park_miss(shared, (now, time), (token, level), (command, Rank::Free));
         }
         if (self.replica.state.has_events()
-            && (self.try_resume_ahead(shared, now, (token, level), command)
-                || self.try_refuse_positions(shared, now, token, command)))
+            && self.try_read_ahead(shared, now, Read { token, level, command }, Emissions::resume_ahead))
             || self.park_read(shared, now, Read { token, level, command })
         {
             return;
@@ -646,6 +655,52 @@ impl Leading<'_> {
         let Ok(id) = self.append_for(shared, now, token, &entry) else { return Ok(Submitted::LogFull) };
         self.quorums(shared, now).await_write(token, id, plan);
         Ok(Submitted::Taken)
+    }
+
+    /// Serves a read from the pending events, or blocks it behind them. Returns whether it did either.
+    #[inline(never)]
+    fn try_read_ahead(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        read: Read<'_>,
+        serve: fn(&mut Emissions, &Appender<'_>, &mut Waiters<'_>, Read<'_>) -> Ahead,
+    ) -> bool {
+        let Parts { log, mut waiters, emissions, wait_queues, .. } = self.split(shared, now);
+        match serve(emissions, &log, &mut waiters, read) {
+            Ahead::Stored => return false,
+            Ahead::Ended => {}
+            Ahead::Blocks(topic) => wait_queues.park(&mut waiters, now, read, topic),
+        }
+        true
+    }
+
+    /// Answers or blocks a new read, if it would otherwise wait only for an emit entry. Returns whether it did.
+    #[inline]
+    fn try_submit_ahead(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: &Command<'_>,
+    ) -> bool {
+        self.replica.state.misses_events(request.slot, command)
+            && request.after <= self.replica.applied.index
+            && TailRead::of(command).is_some()
+            && !self.may_have_overdue(now)
+            && self.check_lease(shared, now, now)
+            && self.try_read_ahead(
+                shared,
+                now,
+                Read { token: request.token, level: request.level, command },
+                Emissions::read_ahead,
+            )
+    }
+
+    #[cold]
+    pub(super) fn answer_obstacle(&self, shared: &mut Shared, token: Token, obstacle: &Obstacle) -> Submitted {
+        shared.outputs.answer(token, self.replica.applied, |answer| answer.error(&obstacle.to_string()));
+        Submitted::Taken
     }
 }
 

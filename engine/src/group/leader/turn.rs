@@ -221,4 +221,13 @@ impl Leading<'_> {
             self.leader.replication.request_lease();
         }
     }
+
+    #[inline(always)]
+    fn emit_due(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
+        if !self.leader.emissions.has_work(&self.replica.state) {
+            return Ok(());
+        }
+        let Parts { mut log, emissions, expiry, .. } = self.split(shared, now);
+        emissions.emit_due(&mut log, expiry)
+    }
 }

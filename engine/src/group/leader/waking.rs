@@ -2,6 +2,7 @@
 
 use super::applying::ANSWER_BYTES_PER_TURN;
 use super::borrows::{Parts, Read};
+use super::emissions::has_read_ahead;
 use super::wait_queues::{Awaited, Call, NodeFacts, Reach, is_unblocked};
 use crate::base::ids::{LogIndex, NodeId, Slot};
 use crate::base::scheduler::{Backlog, Job};
@@ -90,12 +91,13 @@ impl Leading<'_> {
     }
 
     /// Returns whether the reads of a topic can be answered, from their key or from its pending events.
-    fn check_topic(&mut self, shared: &Shared, now: Instant, topic: &Awaited) -> bool {
+    fn check_topic(&mut self, shared: &mut Shared, now: Instant, topic: &Awaited) -> bool {
         let Some(first) = self.leader.wait_queues.first(topic) else { return false };
-        let is_ready =
-            |read: Command<'_>| is_unblocked(&self.replica.state, &read) && !self.has_read_ahead(topic.slot(), &read);
-        self.leader.waiting.get(first).is_some_and(|waiter| is_ready(waiter.decoded()))
-            || (self.replica.state.has_events() && self.check_ahead(shared, now, (topic.slot(), first)))
+        let Parts { log, waiters, emissions, .. } = self.split(shared, now);
+        let (state, slot, waiter) = (log.state(), topic.slot(), waiters.get(first));
+        let is_ready = |read: Command<'_>| is_unblocked(state, &read) && !has_read_ahead(state, slot, &read);
+        waiter.is_some_and(|waiter| is_ready(waiter.decoded()))
+            || (state.has_events() && emissions.check_ahead(&log, slot, waiter))
     }
 
     pub(super) fn wake_if_ready(&mut self, shared: &mut Shared, now: Instant, awaited: &Awaited) {

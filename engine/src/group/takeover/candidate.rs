@@ -434,7 +434,7 @@ impl Group {
                     leader.paddings.record(&mut leader.uncommitted, [applied, entry.id().index], &write);
                 }
                 leader.clock.record_write(&self.replica.state, entry.id().index, (entry.slot(), entry.time()), &write);
-                leader.record_inherited_switch(entry.id().index, &write);
+                leader.emissions.record_inherited(entry.id().index, &write);
                 leader.clock.record_tick(&write);
                 leader.expiry.record_write(
                     &leader.clock,

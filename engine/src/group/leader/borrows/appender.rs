@@ -165,6 +165,11 @@ impl Appender<'_> {
     }
 
     #[inline(always)]
+    pub(in crate::group) fn pool(&self) -> &Pool {
+        self.pool
+    }
+
+    #[inline(always)]
     pub(in crate::group) fn clock(&self) -> &LogClock {
         self.clock
     }

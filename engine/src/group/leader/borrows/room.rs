@@ -4,7 +4,8 @@
 //! For each write that is appended and not applied yet the most that it can take is reserved, so what the groups led
 //! here hold stays below the [limits on memory](crate::group::memory) whatever comes together.
 
-use crate::config::{GroupConfig, LARGE_KEPT_BYTES};
+use crate::base::feature::FeatureVersion;
+use crate::config::{GroupConfig, LARGE_KEPT_BYTES, Settings};
 use crate::group::Shared;
 use crate::group::leader::admission::{LARGE_COMMAND_BYTES_MAX, is_versioned_write, may_be_large};
 use crate::group::leader::padding::Paddings;
@@ -18,6 +19,7 @@ use crate::machine::extension::transaction;
 use crate::machine::growth::{growth_max, only_drains};
 use crate::protocol::entry::{BODY_BYTES_MAX, LARGE_COPIES};
 use crate::storage::replica::Replica;
+use crate::util::sync::pool::Pool;
 
 const UNCOMMITTED_FULL: Refusal = Refusal::Overload { what: Bottleneck::Uncommitted, retry_after: RETRY_AFTER };
 
@@ -172,5 +174,25 @@ impl Room<'_> {
     #[inline(always)]
     pub(in crate::group) fn memory_limit(&self) -> usize {
         self.shared.memory_limit(self.replication.peers())
+    }
+
+    #[inline(always)]
+    pub(in crate::group) fn settings(&self) -> &Settings {
+        &self.shared.settings
+    }
+
+    #[inline(always)]
+    pub(in crate::group) fn feature_version(&self) -> FeatureVersion {
+        self.shared.feature_version
+    }
+
+    #[inline(always)]
+    pub(in crate::group) fn pool(&self) -> &Pool {
+        &self.shared.pool
+    }
+
+    #[inline(always)]
+    pub(in crate::group) fn is_read_through(&self, key: &[u8]) -> bool {
+        self.shared.read_through.has(key)
     }
 }

@@ -58,6 +58,10 @@ impl Waiters<'_> {
         self.list.take(self.cpu, key)
     }
 
+    pub(in crate::group) fn get(&self, key: WaiterKey) -> Option<&Waiter> {
+        self.list.get(key)
+    }
+
     /// Ends a request that has no answer.
     pub(in crate::group) fn reply(&mut self, token: Token, ended: Ended) {
         self.outputs.reply(token, ended);
@@ -66,6 +70,19 @@ impl Waiters<'_> {
     /// Answers a request from the state as of the entry `id`.
     pub(in crate::group) fn answer(&mut self, token: Token, id: EntryId, write: impl FnOnce(&mut AnswerSink<'_>)) {
         self.outputs.answer(token, id, write);
+    }
+
+    /// Answers a read whose length only `answer_bytes_max` limits.
+    pub(in crate::group) fn answer_bounded(
+        &mut self,
+        token: Token,
+        id: EntryId,
+        write: impl FnOnce(&mut AnswerSink<'_>),
+    ) {
+        self.outputs.done(token, |out| {
+            AnswerSink::bounded(out, self.settings.answer_bytes_max, write);
+            id
+        });
     }
 
     /// Has the answer to a read wait until the entry `id` is coherent, if there is room for that.
