@@ -5,6 +5,7 @@ mod uses;
 use super::{Group, Role, Shared};
 use crate::base::ids::LogIndex;
 use crate::base::time::Instant;
+use crate::group::memory::SPARE;
 use crate::machine::keys::kv::{Hand, Sampled};
 use crate::storage::log::LogFull;
 use uses::Uses;
@@ -25,6 +26,13 @@ impl SharedEviction {
     #[inline]
     pub(crate) fn may_make_room(&self) -> bool {
         self.may_make_room
+    }
+
+    /// Asks for room for `growth` bytes below `limit`, until the next turn.
+    pub(super) fn ask_for_room(&mut self, limit: usize, growth: usize) {
+        // With some to spare, or the writes of other groups would keep taking it.
+        let ceiling = limit - limit / SPARE - growth;
+        self.ceiling_bytes = Some(self.ceiling_bytes.map_or(ceiling, |other| other.min(ceiling)));
     }
 }
 
@@ -51,7 +59,7 @@ impl Group {
 
     /// Whether it leads, and has appended evictions that are not applied.
     pub(crate) fn is_evicting(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.evicting > self.replica.applied.index)
+        matches!(&self.role, Role::Leader(leader) if leader.evictions.is_in_flight(self.replica.applied.index))
     }
 
     /// Evicts those of `keys` that may go, if it leads. They were chosen by a replica that had applied entry `seen`.
@@ -64,6 +72,6 @@ impl Group {
         if self.refuse_if_stuck().is_err() {
             return Ok(());
         }
-        self.leading().map_or(Ok(()), |mut leading| leading.evict(shared, now, (seen, keys)))
+        self.leading().map_or(Ok(()), |mut leading| leading.evict(shared, now, seen, keys))
     }
 }

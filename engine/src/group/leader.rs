@@ -51,6 +51,7 @@ use crate::storage::replica::Replica;
 use crate::util::lazy_box::LazyBox;
 use emissions::Emissions;
 use evaluations::Evaluations;
+use eviction::Evictions;
 use expiry::Expiry;
 use held_up::HeldUp;
 use outages::LogClock;
@@ -83,8 +84,7 @@ pub(super) struct Leader {
     pub(super) emissions: LazyBox<Emissions>,
     /// Whether reads that could be answered were left for the next turn, which is to come at once.
     pub(super) has_ready_reads: bool,
-    /// The last eviction that it has appended.
-    pub(super) evicting: LogIndex,
+    pub(super) evictions: Evictions,
     pub(super) read_through: LazyBox<ReadThrough>,
     pub(super) broadcast: Broadcast,
     pub(super) paddings: Paddings,
@@ -112,7 +112,7 @@ impl Leader {
             paddings: Paddings::default(),
             coherence: Coherence::default(),
             clock: LogClock::STOPPED,
-            evicting: LogIndex(0),
+            evictions: Evictions::default(),
             expiry: Expiry::default(),
             emissions: LazyBox::default(),
             read_through: LazyBox::default(),

@@ -12,8 +12,11 @@ use std::collections::VecDeque;
 
 use super::Leader;
 use super::emissions::Emissions;
+use super::eviction::Evictions;
 use super::expiry::Expiry;
+use super::machines::Timers;
 use super::quorums::{QuorumRequests, Quorums, SharedQuorums};
+use super::read_through::{ReadThrough, SharedReadThrough};
 use super::replication::Replicator;
 use super::wait_queues::WaitQueues;
 use crate::base::ids::GroupId;
@@ -38,6 +41,9 @@ pub(super) struct Parts<'a> {
     pub(super) cpu_quorums: &'a mut SharedQuorums,
     pub(super) wait_queues: &'a mut LazyBox<WaitQueues>,
     pub(super) emissions: &'a mut LazyBox<Emissions>,
+    pub(super) evictions: &'a mut Evictions,
+    pub(super) read_through: &'a mut LazyBox<ReadThrough>,
+    pub(super) cpu_read_through: &'a mut SharedReadThrough,
 }
 
 impl Leading<'_> {
@@ -82,6 +88,9 @@ impl Leading<'_> {
             cpu_quorums: &mut shared.quorums,
             wait_queues: &mut leader.wait_queues,
             emissions: &mut leader.emissions,
+            evictions: &mut leader.evictions,
+            read_through: &mut leader.read_through,
+            cpu_read_through: &mut shared.read_through,
         }
     }
 
@@ -133,5 +142,10 @@ impl Leading<'_> {
         let me = shared.me.node;
         let Parts { log, waiters, quorums, cpu_quorums, .. } = self.split(shared, now);
         Quorums { own: quorums, cpu: cpu_quorums, me, log, waiters }
+    }
+
+    #[inline(always)]
+    pub(super) fn timers(&self) -> Timers<'_> {
+        Timers { replica: self.replica, clock: &self.leader.clock }
     }
 }

@@ -319,7 +319,7 @@ impl Leading<'_> {
             || is_held_back
             || (has_machines_or_events(&shared.settings, &self.replica.state)
                 && self.leader.emissions.follows_switch(self.replica, inner))
-            || self.awaited_clock(inner).is_some()
+            || self.timers().awaited_clock(inner).is_some()
             || self.leader.wait_queues.reservations().concern(request.slot, command);
         waits.then_some(Needs { evaluation: false, keys: needs_keys, lane })
     }
@@ -400,14 +400,14 @@ impl Leading<'_> {
                 || request.after > self.replica.log.last()
                 || self.disturbs_suspended(shared, now, request.slot, command))
             && !overtakes;
-        follows || self.missing_room(shared, command, request.level).is_some()
+        follows || self.room(shared).missing(command, request.level).is_some()
     }
 
     /// Whether [`Leading::await_entry`] would have a new extension command wait.
     #[inline]
     fn depends_on_entry(&self, shared: &Shared, slot: Slot, request: &Classified<'_>, scan: &mut WatchScan) -> bool {
         self.replica.awaited_by_watches(&shared.pool, slot, request.command, scan).is_some()
-            || self.awaited_clock(request.inner()).is_some()
+            || self.timers().awaited_clock(request.inner()).is_some()
             || self.awaited_by_resume(shared, slot, request.command).is_some()
     }
 
@@ -437,7 +437,7 @@ impl Leading<'_> {
             None => {
                 // A slow group logs one step after another. A later step matters only if, without it, the wall time of
                 // the applied state is before the request's arrival.
-                if let Some(last) = self.awaited_clock(inner) {
+                if let Some(last) = self.timers().awaited_clock(inner) {
                     let is_behind =
                         Duration::from_nanos(self.leader.clock.unapplied_downtime_ns(&self.replica.state)) > waited;
                     let awaited = if is_behind { last } else { queued.last_before };
@@ -448,8 +448,8 @@ impl Leading<'_> {
                 if let Some(index) = self.awaited_by_resume(shared, queued.slot, command) {
                     return Ok(Some(Step::Wait(Some(index))));
                 }
-                let at = self.call_time(now, queued.since, queued.slot, inner);
-                let backlog = self.timer_backlog(at, queued.slot, inner);
+                let at = self.timers().call_time(now, queued.since, queued.slot, inner);
+                let backlog = self.timers().backlog(at, queued.slot, inner);
                 let Some(backlog) = backlog else { return Ok(None) };
                 let Parts { mut log, expiry, scheduler, .. } = self.split(shared, at);
                 let fired = expiry.fire_timers(&mut log, scheduler, queued.slot, backlog);
@@ -468,10 +468,12 @@ impl Leading<'_> {
             && let Some(mut queued) = self.leader.evaluations.remove(key, &waiter)
         {
             let has_begun = batch.evaluated.is_some() || queued.slicing.is_suspended();
-            let is_held =
-                !has_begun && (self.await_growth(shared, now, queued.growth) || self.await_room(shared, now, &waiter));
+            let missing = if has_begun { None } else { self.room(shared).awaited_by(&waiter, queued.growth) };
             self.leader.evaluations.running_since = Some(queued.since);
-            let step = if is_held { Ok(Step::Wait(None)) } else { self.run(shared, now, &waiter, &mut queued, batch) };
+            let step = match missing {
+                Some(growth) => Ok(self.await_room(shared, now, growth)),
+                None => self.run(shared, now, &waiter, &mut queued, batch),
+            };
             self.leader.evaluations.running_since = None;
             let (awaited, submitted) = match step {
                 Ok(Step::Done) => {
@@ -540,7 +542,8 @@ impl Leading<'_> {
             && !self.leader.replication.is_closing()
             && self.leader.wait_queues.reservations().concern(slot, &command);
         // A read needs the lease of the present.
-        let at = if command.op.is_write() { self.call_time(now, since, slot, classified.inner()) } else { now };
+        let at =
+            if command.op.is_write() { self.timers().call_time(now, since, slot, classified.inner()) } else { now };
         if is_fresh
             && let Some(step) = self.await_keys(shared, now, (&request, &command), (since, queued.is_evaluated))?
         {
@@ -574,10 +577,10 @@ impl Leading<'_> {
         if evaluated.is_out_of_memory {
             self.room(shared).check_plain_fit(&command)?;
         }
-        queued.growth = self.growth_to_await(shared, &evaluated);
-        if self.await_growth(shared, now, queued.growth) {
+        queued.growth = self.room(shared).growth_to_await(&evaluated);
+        if self.room(shared).lacks(queued.growth) {
             batch.drafts.discard(slot);
-            return Ok(Step::Wait(None));
+            return Ok(self.await_room(shared, now, queued.growth));
         }
         let is_empty_claim =
             Hints::of(&command).is_only_copy && matches!(Attempt::of(&evaluated.reply), Attempt::Nothing);
@@ -689,7 +692,7 @@ impl Leading<'_> {
             time: evaluations.time,
             entry_bytes: LARGE_COMMAND_BYTES_MAX.saturating_sub(framing_bytes),
             reply_bytes: regular_max.saturating_sub(framing_bytes),
-            growth_bytes: memory_limit.saturating_sub(used).max(self.obtainable_bytes(shared)),
+            growth_bytes: memory_limit.saturating_sub(used).max(self.room(shared).obtainable_bytes()),
             draining_bytes: draining.saturating_sub(used),
             trimming_bytes: shared.trimming_limit(self.leader.replication.peers()).saturating_sub(used),
             working_bytes: shared.working_bytes(self.leader.replication.peers()),
@@ -785,6 +788,15 @@ impl Leading<'_> {
         }
         let Parts { mut log, emissions, expiry, .. } = self.split(shared, now);
         emissions.await_events(&mut log, expiry, slot, after, command)
+    }
+
+    /// Has a request wait until eviction has made room for `growth` bytes.
+    #[cold]
+    fn await_room(&mut self, shared: &mut Shared, now: Instant, growth: usize) -> Step {
+        let limit = self.room(shared).memory_limit();
+        shared.eviction.ask_for_room(limit, growth);
+        self.leader.replication.keep_lease(shared, self.config, now);
+        Step::Wait(None)
     }
 }
 

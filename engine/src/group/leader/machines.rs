@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use super::NewEntry;
 use super::emissions::{Admission, StreamCall, event_bytes};
+use super::outages::LogClock;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
@@ -24,6 +25,7 @@ use crate::machine::custom::{
     BLOCKED, Call, Callee, INSTANCE_BYTES_MAX, Instances, OVERHEAD_BYTES, OutputStream, SnapshotPart, TimerBacklog,
     Versioned,
 };
+use crate::storage::replica::Replica;
 
 /// What the active version of a machine declares for a call or an upgrade.
 struct Declaration {
@@ -48,52 +50,6 @@ impl Declaration {
 }
 
 impl Leading<'_> {
-    /// Returns what a call or a part of a `MACHINE.LOAD` reserves beyond the growth of its descriptor, if the node may lack so
-    /// much. `None` if nothing should be evicted for the command, because it will not run.
-    pub(super) fn declared_growth(&self, shared: &Shared, command: &Command<'_>, inner: &Command<'_>) -> Option<usize> {
-        let (state, key) = (&self.replica.state, inner.routing_key());
-        let instances = state.module::<Instances>();
-        if let Some(part) = SnapshotPart::of(inner) {
-            return instances.is_frozen(slot_of(key), key).then(|| instances.load_growth(slot_of(key), key, part));
-        }
-        // No call reserves half of this.
-        let is_ample =
-            shared.used_bytes + shared.reserved_bytes + 4 * INSTANCE_BYTES_MAX <= self.room(shared).memory_limit();
-        let declare = |(write, _)| Declaration::of(shared, instances.callee(slot_of(key), key), &write).ok();
-        let Some(declared) = Versioned::of(inner).filter(|_| !is_ample).and_then(declare) else { return Some(0) };
-        let streams = declared.streams.as_deref().unwrap_or_default();
-        if state.is_spent(slot_of(key), self.replica.time, command) {
-            // Only the retry of a call with streams is admitted without memory.
-            return streams.is_empty().then_some(0);
-        }
-        Some(if declared.growth > 0 { declared.growth + event_bytes(streams, command) } else { 0 })
-    }
-
-    /// Returns the entry that a call or query must wait for because a step of the key clock is not applied yet, such as
-    /// the downtime in a new leader's VIEW. Until then the state cannot tell which absolute timers are due.
-    pub(super) fn awaited_clock(&self, inner: &Command<'_>) -> Option<LogIndex> {
-        let (state, last) = (&self.replica.state, self.replica.log.last());
-        if self.leader.clock.key_clock(&self.replica.state) == state.key_clock() || last <= self.replica.applied.index {
-            return None;
-        }
-        Call::arguments_of(inner)?;
-        // A call fires the timers that unapplied entries set, but a query cannot.
-        (!inner.op.is_write() || state.module::<Instances>().has_wall_timers()).then_some(last)
-    }
-
-    /// Returns the backlog of the instance that a command calls or queries, if it has one.
-    pub(super) fn timer_backlog<'a>(&self, now: Instant, slot: Slot, inner: &Command<'a>) -> Option<TimerBacklog<'a>> {
-        Call::arguments_of(inner)?;
-        self.replica.state.module::<Instances>().timer_backlog(slot, inner.key, self.leader.clock.log_time(now))
-    }
-
-    /// Returns the time of the entries for a request that arrived at `since`. Behind a backlog that is the time of the last
-    /// entry, unless the request came later.
-    pub(super) fn call_time(&self, now: Instant, since: Instant, slot: Slot, inner: &Command<'_>) -> Instant {
-        let stamped_at = self.timer_backlog(now, slot, inner).and_then(|_| self.leader.clock.stamped_at());
-        stamped_at.filter(|at| (since..now).contains(at)).unwrap_or(now)
-    }
-
     /// Appends the write that starts a journal, if its stream can take the records and has no other use.
     pub(super) fn submit_journal(
         &mut self,
@@ -151,5 +107,65 @@ impl Leading<'_> {
             self.leader.emissions.record_call(self.replica.applied.index, (id.index, streams), open_at);
         }
         Ok(appended.map_or(Submitted::LogFull, |_| Submitted::Taken))
+    }
+}
+
+/// Returns what a call or a part of a `MACHINE.LOAD` reserves beyond the growth of its descriptor, if the node may lack so
+/// much. `None` if nothing should be evicted for the command, because it will not run.
+pub(super) fn declared_growth(
+    shared: &Shared,
+    replica: &Replica,
+    memory_limit: usize,
+    command: &Command<'_>,
+    inner: &Command<'_>,
+) -> Option<usize> {
+    let (state, key) = (&replica.state, inner.routing_key());
+    let instances = state.module::<Instances>();
+    if let Some(part) = SnapshotPart::of(inner) {
+        return instances.is_frozen(slot_of(key), key).then(|| instances.load_growth(slot_of(key), key, part));
+    }
+    // No call reserves half of this.
+    let is_ample = shared.used_bytes + shared.reserved_bytes + 4 * INSTANCE_BYTES_MAX <= memory_limit;
+    let declare = |(write, _)| Declaration::of(shared, instances.callee(slot_of(key), key), &write).ok();
+    let Some(declared) = Versioned::of(inner).filter(|_| !is_ample).and_then(declare) else { return Some(0) };
+    let streams = declared.streams.as_deref().unwrap_or_default();
+    if state.is_spent(slot_of(key), replica.time, command) {
+        // Only the retry of a call with streams is admitted without memory.
+        return streams.is_empty().then_some(0);
+    }
+    Some(if declared.growth > 0 { declared.growth + event_bytes(streams, command) } else { 0 })
+}
+
+/// Tells what the timers of an instance make a call or query wait for.
+#[derive(Clone, Copy)]
+pub(super) struct Timers<'a> {
+    pub(super) replica: &'a Replica,
+    pub(super) clock: &'a LogClock,
+}
+
+impl Timers<'_> {
+    /// Returns the entry that a call or query must wait for because a step of the key clock is not applied yet, such as
+    /// the downtime in a new leader's VIEW. Until then the state cannot tell which absolute timers are due.
+    pub(super) fn awaited_clock(self, inner: &Command<'_>) -> Option<LogIndex> {
+        let (state, last) = (&self.replica.state, self.replica.log.last());
+        if self.clock.key_clock(&self.replica.state) == state.key_clock() || last <= self.replica.applied.index {
+            return None;
+        }
+        Call::arguments_of(inner)?;
+        // A call fires the timers that unapplied entries set, but a query cannot.
+        (!inner.op.is_write() || state.module::<Instances>().has_wall_timers()).then_some(last)
+    }
+
+    /// Returns the backlog of the instance that a command calls or queries, if it has one.
+    pub(super) fn backlog<'a>(self, now: Instant, slot: Slot, inner: &Command<'a>) -> Option<TimerBacklog<'a>> {
+        Call::arguments_of(inner)?;
+        self.replica.state.module::<Instances>().timer_backlog(slot, inner.key, self.clock.log_time(now))
+    }
+
+    /// Returns the time of the entries for a request that arrived at `since`. Behind a backlog that is the time of the last
+    /// entry, unless the request came later.
+    pub(super) fn call_time(self, now: Instant, since: Instant, slot: Slot, inner: &Command<'_>) -> Instant {
+        let stamped_at = self.backlog(now, slot, inner).and_then(|_| self.clock.stamped_at());
+        stamped_at.filter(|at| (since..now).contains(at)).unwrap_or(now)
     }
 }

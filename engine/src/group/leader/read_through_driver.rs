@@ -235,7 +235,12 @@ impl Leading<'_> {
                     }
                 }
                 Err(refusal) => {
-                    self.ask_for_row(shared, &command);
+                    if let Some(growth) = self.room(shared).missing_for_entry(&command, Level::Commit) {
+                        let limit = self.room(shared).memory_limit();
+                        shared.eviction.ask_for_room(limit, growth);
+                        // The group then has each turn, in which the row asks again.
+                        shared.evaluations.add_group(self.config.group);
+                    }
                     let Parts { own, facts, .. } = self.read_through(shared, now);
                     if own.on_row_refused(&facts, row, refusal).is_break() {
                         return Ok(());

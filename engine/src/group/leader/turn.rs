@@ -8,6 +8,7 @@ use super::borrows::Parts;
 use super::outages::Delays;
 use super::quorums::RoundFacts;
 use super::replication::{Status, Turn};
+use crate::base::ids::LogIndex;
 use crate::base::time::{Instant, LogTime};
 use crate::group::output::Event;
 use crate::group::replication::notices::Urgency;
@@ -229,5 +230,20 @@ impl Leading<'_> {
         }
         let Parts { mut log, emissions, expiry, .. } = self.split(shared, now);
         emissions.emit_due(&mut log, expiry)
+    }
+
+    /// See [`Group::evict`].
+    pub(in crate::group) fn evict(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        seen: LogIndex,
+        keys: &[&[u8]],
+    ) -> Result<(), LogFull> {
+        let Parts { mut log, evictions, emissions, read_through, cpu_read_through, .. } = self.split(shared, now);
+        evictions.evict(&mut log, seen, keys, |replica, slot, key| {
+            emissions.expects_events(replica, slot, key)
+                || (cpu_read_through.has(key) && !read_through.may_evict(&replica.state, key))
+        })
     }
 }

@@ -8,6 +8,7 @@ use crate::base::feature::FeatureVersion;
 use crate::config::{GroupConfig, LARGE_KEPT_BYTES, Settings};
 use crate::group::Shared;
 use crate::group::leader::admission::{LARGE_COMMAND_BYTES_MAX, is_versioned_write, may_be_large};
+use crate::group::leader::machines::declared_growth;
 use crate::group::leader::padding::Paddings;
 use crate::group::leader::replication::Replication;
 use crate::group::leader::uncommitted::Uncommitted;
@@ -194,5 +195,21 @@ impl Room<'_> {
     #[inline(always)]
     pub(in crate::group) fn is_read_through(&self, key: &[u8]) -> bool {
         self.shared.read_through.has(key)
+    }
+
+    /// See [`declared_growth`].
+    pub(in crate::group) fn declared_growth(&self, command: &Command<'_>) -> Option<usize> {
+        declared_growth(self.shared, self.replica, self.memory_limit(), command, &command.executed())
+    }
+
+    /// Whether a write that does not fit should wait for eviction instead of being refused.
+    #[inline(always)]
+    pub(in crate::group) fn may_make_room(&self) -> bool {
+        self.shared.eviction.may_make_room()
+    }
+
+    /// Whether one more request may wait.
+    pub(in crate::group) fn has_waiter_room(&self) -> bool {
+        self.shared.waiting.check(Limit::All).is_ok()
     }
 }

@@ -124,7 +124,7 @@ impl Leading<'_> {
         may_call: bool,
     ) -> bool {
         (!self.leader.evaluations.lanes.is_empty() && self.follows_lane(shared, request, classified))
-            || (may_call && self.timer_backlog(now, request.slot, classified.inner()).is_some())
+            || (may_call && self.timers().backlog(now, request.slot, classified.inner()).is_some())
     }
 
     /// Adds a request that [needs a lane](Leading::needs_lane).
@@ -132,7 +132,8 @@ impl Leading<'_> {
         let Some(waiter) = self.leader.waiting.get(queued.key) else { return };
         let (order, len, command) = (order_of(shared, waiter), waiter.command.len(), waiter.decoded());
         let classified = Classified::of(&command);
-        let callee = self.timer_backlog(now, queued.slot, classified.inner()).map(|_| classified.inner().key.to_vec());
+        let callee =
+            self.timers().backlog(now, queued.slot, classified.inner()).map(|_| classified.inner().key.to_vec());
         let (round, lanes) = (self.leader.clock.log_time(now), &mut self.leader.evaluations.lanes);
         let lane = lanes.by_slot.entry(queued.slot).or_insert_with(|| Lane { round, ..Lane::default() });
         lane.instances.extend(callee.filter(|callee| !lane.instances.contains(callee)));

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use super::buffers::Buffers;
 use super::{Batch, Evaluations, SharedEvaluations, Step};
-use crate::base::ids::{LogIndex, Slot};
+use crate::base::ids::{GroupId, LogIndex, Slot};
 use crate::base::scheduler::Budget;
 use crate::base::time::Instant;
 use crate::group::output::Refusal;
@@ -96,6 +96,13 @@ impl SharedEvaluations {
     fn first_slice_steps(&self) -> usize {
         let steps = self.evaluator.as_deref().and_then(|evaluator| evaluator.first_slice_steps()).unwrap_or(usize::MAX);
         if self.suspended_count() < SUSPENDED_MAX { steps } else { steps.saturating_mul(CROWDED_FACTOR) }
+    }
+
+    /// Gives a group the next turns, unless it has them.
+    pub(in crate::group) fn add_group(&mut self, group: GroupId) {
+        if !self.groups.contains(&group) && !self.background.contains(&group) {
+            self.groups.push_back(group);
+        }
     }
 }
 
