@@ -44,7 +44,7 @@ impl Group {
         now: Instant,
         correction: Correction<'_>,
     ) -> Result<bool, LogFull> {
-        self.leading().map_or(Ok(false), |mut leading| leading.try_correct(shared, now, correction))
+        self.leading().map_or(Ok(false), |mut leading| leading.loader(shared, now).try_correct(correction))
     }
 
     pub(crate) fn finish_load(
@@ -79,7 +79,9 @@ impl Group {
             shared.read_through.remove_group(group);
             return Ok(());
         };
-        let pass = Unpinning::new(stored, lacks, copies, *shared.scheduler.budget());
-        leading.unpin_stored(shared, now, pass)
+        let mut pass = Unpinning::new(stored, lacks, copies, *shared.scheduler.budget());
+        let result = leading.loader(shared, now).unpin_stored(&mut pass);
+        *shared.scheduler.budget() = pass.budget();
+        result
     }
 }

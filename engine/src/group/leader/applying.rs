@@ -7,6 +7,7 @@
 //! The read lease uses the leader's monotonic clock.
 
 use super::Leader;
+use super::borrows::Read;
 use super::read_through::Rank;
 use super::replication::Status;
 use crate::base::ids::LogIndex;
@@ -197,7 +198,11 @@ impl Leading<'_> {
                 read.time.min(self.leader.clock.time_at(read.since))
             };
             if read.follows_misses && self.leader.read_through.has_miss_beside(&command) {
-                self.park_miss(shared, (now, time), (waiter.token, level), (&command, Rank::InOrder));
+                self.loader(shared, now).park_miss(
+                    Read { token: waiter.token, level, command: &command },
+                    time,
+                    Rank::InOrder,
+                );
             } else {
                 self.answer_read(shared, (now, time), waiter.token, &command, level);
             }

@@ -16,7 +16,7 @@ use super::eviction::Evictions;
 use super::expiry::Expiry;
 use super::machines::Timers;
 use super::quorums::{QuorumRequests, Quorums, SharedQuorums};
-use super::read_through::{ReadThrough, SharedReadThrough};
+use super::read_through::{Loader, ReadThrough, SharedReadThrough};
 use super::replication::Replicator;
 use super::wait_queues::WaitQueues;
 use crate::base::ids::GroupId;
@@ -147,5 +147,12 @@ impl Leading<'_> {
     #[inline(always)]
     pub(super) fn timers(&self) -> Timers<'_> {
         Timers { replica: self.replica, clock: &self.leader.clock }
+    }
+
+    /// Allocates the state of read-through.
+    #[inline(always)]
+    pub(in crate::group) fn loader<'a>(&'a mut self, shared: &'a mut Shared, now: Instant) -> Loader<'a> {
+        let Parts { log, waiters, read_through, cpu_read_through, .. } = self.split(shared, now);
+        Loader { own: read_through, cpu: cpu_read_through, log, waiters }
     }
 }

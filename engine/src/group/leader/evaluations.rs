@@ -135,15 +135,15 @@ impl Empty for Evaluations {
 }
 
 #[derive(Debug)]
-struct Queued {
+pub(super) struct Queued {
     key: WaiterKey,
     slot: Slot,
     after: LogIndex,
     /// When it arrived.
-    since: Instant,
+    pub(super) since: Instant,
     /// The last entry of the log when it arrived.
     last_before: LogIndex,
-    is_evaluated: bool,
+    pub(super) is_evaluated: bool,
     /// Whether it waits until it can be answered without an entry.
     is_read: bool,
     is_woken: bool,
@@ -374,7 +374,7 @@ impl Leading<'_> {
             self.leader.evaluations.large_bytes = (large_bytes + added).min(LARGE_COMMAND_BYTES_MAX);
         }
         if let Some(command) = concerned {
-            self.request_keys(shared, now, command);
+            self.loader(shared, now).request_keys(command);
         }
         Ok(())
     }
@@ -544,9 +544,7 @@ impl Leading<'_> {
         // A read needs the lease of the present.
         let at =
             if command.op.is_write() { self.timers().call_time(now, since, slot, classified.inner()) } else { now };
-        if is_fresh
-            && let Some(step) = self.await_keys(shared, now, (&request, &command), (since, queued.is_evaluated))?
-        {
+        if is_fresh && let Some(step) = self.await_keys(shared, now, &request, &command, queued)? {
             return Ok(step);
         } else if !queued.is_evaluated && !may_overtake {
             return self.submit_now(shared, at, &request, classified, &mut queued.scan).map(Step::from);

@@ -7,7 +7,7 @@
 //! A read that misses waits apart, in [`reads`]. A write takes its turn in the [queue](super::evaluations), which keeps the order
 //! of connections and inquiries, and waits there in [`writes`].
 //!
-//! [`ReadThrough`] takes [`Facts`] and returns decisions, which the leader's [driver](super::read_through_driver) performs. Work
+//! [`ReadThrough`] takes [`Facts`] and returns decisions, which the [`Loader`] performs. Work
 //! that needs several [`entries`] is a *pass*, which returns them one at a time.
 //!
 //! # Invariants
@@ -29,6 +29,7 @@ mod copies;
 mod corrections;
 mod entries;
 mod facts;
+mod loader;
 mod loads;
 mod marks;
 mod pins;
@@ -63,6 +64,7 @@ pub(super) use corrections::Corrected;
 pub(crate) use corrections::Correction;
 pub(super) use entries::Append;
 pub(super) use facts::Facts;
+pub(in crate::group) use loader::{Loader, Resumed};
 pub(in crate::group) use marks::Marks;
 pub(super) use pins::Pinning;
 pub(super) use reads::{Miss, Rank, ReadDecision};
@@ -338,7 +340,7 @@ impl Hash for ReadThrough {
 
 impl ReadThrough {
     /// Drops the loads, rows and held keys that are no longer needed. `oldest_queued` is when the first queued request arrived.
-    pub(super) fn prune(&mut self, facts: &Facts<'_>, oldest_queued: Option<Instant>) {
+    fn prune(&mut self, facts: &Facts<'_>, oldest_queued: Option<Instant>) {
         if self.poll_at.take_if(|at| *at <= facts.now).is_some() {
             self.misses.wake();
         }
@@ -347,7 +349,7 @@ impl ReadThrough {
     }
 
     /// Sets the alarm if anything still waits at the end of a turn.
-    pub(super) fn schedule_poll(&mut self, facts: &Facts<'_>) {
+    fn schedule_poll(&mut self, facts: &Facts<'_>) {
         let is_waiting =
             facts.has_queued || !self.misses.is_empty() || !self.loads.is_empty() || self.pins.has_missing();
         self.poll_at = self.poll_at.or(Some(facts.now.saturating_add(POLL_INTERVAL))).filter(|_| is_waiting);
@@ -368,7 +370,7 @@ impl ReadThrough {
 }
 
 /// Returns the error of a request whose load has taken too long.
-pub(super) fn not_loaded() -> String {
+fn not_loaded() -> String {
     load_failed(NOT_LOADED)
 }
 

@@ -523,7 +523,7 @@ impl Leading<'_> {
         level: Level,
     ) {
         if shared.read_through.misses(&self.replica.state, command) {
-            return self.park_miss(shared, (now, time), (token, level), (command, Rank::Free));
+            return self.loader(shared, now).park_miss(Read { token, level, command }, time, Rank::Free);
         }
         if (self.replica.state.has_events()
             && self.try_read_ahead(shared, now, Read { token, level, command }, Emissions::resume_ahead))

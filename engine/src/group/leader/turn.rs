@@ -97,7 +97,9 @@ impl Leading<'_> {
         if self.leader.wait_queues.has_rechecks() {
             self.continue_waking(shared, now);
         }
-        self.end_read_through_turn(shared, now);
+        if self.leader.read_through.existing_mut().is_some() {
+            self.resume_misses(shared, now);
+        }
         let awaits_confirmation = self.leader.quorums.len() > 0 && self.advance_quorums(shared, now);
         if shared.quorums.timer.is_active(now) {
             self.time_round(shared, now);

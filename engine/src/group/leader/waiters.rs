@@ -98,7 +98,7 @@ impl Leading<'_> {
             Kind::Blocked => return self.on_blocked_failed(shared, key, waiter, cause),
             Kind::QuorumRead => return self.quorums(shared, now).on_read_failed(key, waiter.token, cause),
             Kind::QuorumWrite => return self.quorums(shared, now).on_write_failed(key, waiter.token, cause),
-            Kind::Miss => return self.on_miss_failed(shared, key, waiter, cause),
+            Kind::Miss => return self.loader(shared, now).on_miss_failed(key, waiter.token, cause),
             // A stale key is skipped, and a leader has no orphans.
             Kind::HeldUp | Kind::Orphan => {}
         }

@@ -144,6 +144,15 @@ impl Appender<'_> {
         self.replication.check_quorum(self.links, self.config)
     }
 
+    /// Whether eviction may free memory.
+    pub(in crate::group) fn may_make_room(&self) -> bool {
+        self.eviction.may_make_room()
+    }
+
+    pub(in crate::group) fn uncommitted_bytes(&self) -> usize {
+        self.uncommitted.bytes
+    }
+
     /// Whether `len` more bytes would exceed the group's share of the log.
     pub(in crate::group) fn exceeds_share(&self, len: usize) -> bool {
         self.uncommitted.exceeds_share(self.settings, self.pool, self.replica, len)

@@ -4,6 +4,7 @@ use super::appender::Appender;
 use crate::base::ids::{EntryId, LogIndex};
 use crate::base::time::Instant;
 use crate::config::{GroupConfig, Settings};
+use crate::group::leader::applying::ANSWER_BYTES_PER_TURN;
 use crate::group::output::{Ended, OutputQueue, Refusal, Token};
 use crate::group::reads::readers::{Coherence, HeldAnswer, Readers};
 use crate::group::serials::Serials;
@@ -30,6 +31,11 @@ impl Waiters<'_> {
     /// Checks that one more request may wait.
     pub(in crate::group) fn check(&self, limit: Limit) -> Result<(), Refusal> {
         self.cpu.check(limit)
+    }
+
+    /// Whether this turn may produce another answer.
+    pub(in crate::group) fn has_answer_room(&self) -> bool {
+        self.outputs.answer_bytes() <= ANSWER_BYTES_PER_TURN
     }
 
     /// Returns when a request that arrives at `now` times out.
