@@ -67,7 +67,7 @@ use takeover::release::Tenure;
 pub(crate) use applying::{Allowance, Applying};
 pub(crate) use durability::saving::{Description, Marks, SavedGroup};
 pub(crate) use leader::downtime::WallClock;
-pub(crate) use leader::evaluations::{Batch, Guard, SharedEvaluations};
+pub(crate) use leader::queue::{Batch, Guard, SharedEvaluations};
 pub(crate) use leader::quorums::SharedQuorums;
 pub(crate) use leader::read_through::SharedReadThrough;
 pub(crate) use leader::replication::Released;

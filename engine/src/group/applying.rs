@@ -2,7 +2,7 @@
 //!
 //! What an [`Allowance`] leaves over is applied by the [background job](crate::engine). That job alone begins a *long* entry, such as
 //! a large transaction, and may leave the replica [mid-entry](crate::machine::state::State::is_mid_entry). The group then goes on
-//! replicating, its leader [holds up](super::leader::held_up) requests, and whatever else needs its keys finishes the entry first.
+//! replicating, its leader [holds up](super::leader::queue::HeldUp) requests, and whatever else needs its keys finishes the entry first.
 //!
 //! # Bounds
 //! A group is queued once.

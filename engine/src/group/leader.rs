@@ -18,15 +18,16 @@ mod blocking;
 mod borrows;
 pub(super) mod downtime;
 mod emissions;
-pub(super) mod evaluations;
+mod evaluations;
 mod eviction;
 pub(super) mod expiry;
-mod held_up;
 mod instance_repair;
 mod loading;
 mod machines;
 mod outages;
 mod padding;
+pub(super) mod queue;
+mod queueing;
 pub(super) mod quorums;
 pub(super) mod read_through;
 mod replicating;
@@ -50,12 +51,11 @@ use crate::group::waiting::{WaitingList, earliest};
 use crate::storage::replica::Replica;
 use crate::util::lazy_box::LazyBox;
 use emissions::Emissions;
-use evaluations::Evaluations;
 use eviction::Evictions;
 use expiry::Expiry;
-use held_up::HeldUp;
 use outages::LogClock;
 use padding::Paddings;
+use queue::{Evaluations, HeldUp};
 use quorums::QuorumRequests;
 use read_through::ReadThrough;
 use replication::{LeaseUse, Replication, Status};
@@ -70,7 +70,7 @@ pub(super) use borrows::NewEntry;
 pub(super) struct Leader {
     pub(super) replication: Replication,
     /// Set from the start of a long entry until the requests that have arrived since are submitted.
-    held_up: Option<Box<HeldUp>>,
+    pub(super) held_up: Option<Box<HeldUp>>,
     pub(super) waiting: WaitingList,
     /// Wait queues for leases and blocking reads.
     pub(super) wait_queues: LazyBox<WaitQueues>,

@@ -2,7 +2,7 @@
 //!
 //! A call is answered when its own entry is applied. Its events follow in an emit entry, after [`SLACK`]. A reader at the end
 //! of their stream gets them [`ahead`] of it. Any other request for the stream ends the slack, and is ordered behind that entry.
-//! While the call is not applied, or the entry cannot be appended, the request waits in the [queue](super::evaluations).
+//! While the call is not applied, or the entry cannot be appended, the request waits in the [queue](super::queue).
 
 mod admission;
 mod ahead;
@@ -12,8 +12,8 @@ use core::time::Duration;
 
 use super::NewEntry;
 use super::borrows::Appender;
-use super::evaluations::Step;
 use super::expiry::Expiry;
+use super::queue::Step;
 use super::replication::{Replication, Status};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};

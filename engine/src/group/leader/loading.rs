@@ -3,7 +3,7 @@
 //! A leader without read-through keys never allocates that state, so the frequent entry points return before they borrow it.
 
 use super::borrows::{Parts, Read};
-use super::evaluations::{Queued, Step};
+use super::queue::{Queued, Step};
 use super::read_through::{Loader, Pinning, QueuedRequest, Rank, ReadDecision, Resumed, WriteDecision, loads_first};
 use crate::base::ids::LogIndex;
 use crate::base::slots::slot_of;
@@ -135,7 +135,7 @@ impl Leading<'_> {
         let request = Request { token, group, slot, command: &waiter.command, level, after: LogIndex(0) };
         let scan = &mut WatchScan::default();
         let Some(needs) = self.must_queue(shared, now, &request, &Classified::of(&watch), scan) else { return false };
-        if let Err(refusal) = self.enqueue(shared, now, (&request, &watch), needs, *scan) {
+        if let Err(refusal) = self.enqueue(shared, now, &request, &watch, needs, *scan) {
             shared.outputs.reply(token, Ended::Refused(refusal));
         }
         true

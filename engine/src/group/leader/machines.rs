@@ -2,7 +2,7 @@
 //! and reserves the declared memory.
 //!
 //! No input runs ahead of a due timer. While more are due than one entry should fire, the call waits in a lane beside the
-//! [queue](super::evaluations). A call that finds such a backlog at the head of the queue appends the entries that fire them, at most
+//! [queue](super::queue). A call that finds such a backlog at the head of the queue appends the entries that fire them, at most
 //! two for each commit. Logged time stands still meanwhile, so the backlog ends even if timers set themselves again. The call's own
 //! entry fires the rest, including those that the entries in flight will set.
 //!

@@ -4,7 +4,7 @@
 //!  unknown ──load──▶ copy ──pin, write──▶ pinned ──the sink stores it, unpin──▶ copy ──evict, expire, flush──▶ unknown
 //! ```
 //!
-//! A read that misses waits apart, in [`reads`]. A write takes its turn in the [queue](super::evaluations), which keeps the order
+//! A read that misses waits apart, in [`reads`]. A write takes its turn in the [queue](super::queue), which keeps the order
 //! of connections and inquiries, and waits there in [`writes`].
 //!
 //! [`ReadThrough`] takes [`Facts`] and returns decisions, which the [`Loader`] performs. Work

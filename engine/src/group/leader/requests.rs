@@ -38,7 +38,7 @@ use crate::storage::log::LogFull;
 use crate::storage::replica::{Replica, WatchScan};
 use crate::util::sync::pool::Pool;
 
-/// Whether a request may wait in the [queue](super::evaluations), where it has no entry.
+/// Whether a request may wait in the [queue](super::queue), where it has no entry.
 #[derive(Clone, Copy)]
 enum Queueing {
     Allowed,
@@ -192,7 +192,7 @@ impl Leading<'_> {
         } else if let Some(needs) = self.must_queue(shared, now, request, classified, scan) {
             return match queueing {
                 Queueing::Allowed => {
-                    self.enqueue(shared, now, (request, command), needs, *scan).map(|()| Submitted::Taken)
+                    self.enqueue(shared, now, request, command, needs, *scan).map(|()| Submitted::Taken)
                 }
                 Queueing::Refused => Err(OVERLOADED),
             };

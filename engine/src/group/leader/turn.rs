@@ -76,7 +76,15 @@ impl Leading<'_> {
         }
         self.leader.replication.note_echoes(self.config, now);
         self.call_freed(shared, now);
-        self.advance_lanes(shared, now);
+        if self.leader.evaluations.has_lanes() {
+            let time = (!self.leader.replication.is_closing()).then(|| self.leader.clock.log_time(now));
+            self.leader.evaluations.release_from_lanes(
+                &mut shared.evaluations,
+                self.config.group,
+                &self.replica.state,
+                time,
+            );
+        }
         // If the log is full, the alarm makes room.
         let _ = self.advance_loads(shared, now);
         let _ = self.emit_due(shared, now);

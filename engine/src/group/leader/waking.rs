@@ -128,7 +128,8 @@ impl Leading<'_> {
         &mut self,
         shared: &Shared,
         now: Instant,
-        (slot, request): (Slot, &Command<'_>),
+        slot: Slot,
+        request: &Command<'_>,
         mut holds: impl FnMut(&Self, &Command<'_>) -> bool,
     ) -> bool {
         let facts = node_facts(shared, now);

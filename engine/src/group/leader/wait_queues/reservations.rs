@@ -2,7 +2,7 @@
 //!
 //! A client waits at its own CPU, and claims an element one round trip after the push. The blocking read of that CPU therefore
 //! *reserves* the key, until the same read comes without a time to wait. While the condition of a reservation holds, the
-//! [queue](crate::group::leader::evaluations) runs no request that may take from the key, other than the claims of woken waiters.
+//! [queue](crate::group::leader::queue) runs no request that may take from the key, other than the claims of woken waiters.
 //! Each consumer group is a topic of its own, and its commands look at no other group's reservations.
 //!
 //! Reservations decide only who goes first. They are not replicated: a new leader gets them with the repeated reads.

@@ -1,7 +1,6 @@
 //! Finds the entries that an evaluation must wait for, or see in its draft.
 
 use crate::base::ids::{LogIndex, Slot};
-use crate::group::Shared;
 use crate::group::leader::admission::is_versioned_write;
 use crate::machine::command::Command;
 use crate::machine::extension::evaluation::Drafts;
@@ -10,6 +9,7 @@ use crate::machine::watches;
 use crate::protocol::entry::EntryKind;
 use crate::storage::replica::Replica;
 use crate::util::id_map::IdMap;
+use crate::util::sync::pool::Pool;
 
 /// The last entries that affect each slot. The log is scanned only while requests are queued.
 #[derive(Debug, Default, Hash)]
@@ -27,12 +27,12 @@ impl Unapplied {
         Self { scanned: LogIndex(0), barrier: LogIndex(0), newest: None, by_slot: IdMap::new() };
 
     /// Scans the new entries, and brings the drafts up to date or discards them. The applied state lacks `downtime_ns`.
-    pub(super) fn scan(&mut self, replica: &Replica, shared: &Shared, drafts: &mut Drafts, downtime_ns: u64) {
+    pub(super) fn scan(&mut self, replica: &Replica, pool: &Pool, drafts: &mut Drafts, downtime_ns: u64) {
         if self.scanned <= replica.applied.index {
             self.newest = None;
             self.by_slot.clear();
         }
-        replica.visit_from(&shared.pool, self.scanned.max(replica.applied.index).next(), |entry| {
+        replica.visit_from(pool, self.scanned.max(replica.applied.index).next(), |entry| {
             let is_local = |command: &Command<'_>| !command.changes_all() && KeyClock::of_tick(command).is_none();
             let command = Command::decode(entry.body()).ok().filter(|_| entry.kind() == EntryKind::Command);
             if command.as_ref().is_some_and(|it| is_versioned_write(it) || watches::is_bookkeeping(it)) {

@@ -11,24 +11,24 @@ use crate::machine::extension::evaluation::is_claim;
 use crate::machine::watches;
 use crate::protocol::serial::{Client, Serial};
 
-pub(super) const PASSED_MAX: usize = 1024;
+pub(in crate::group) const PASSED_MAX: usize = 1024;
 const CLIENTS_MAX: usize = 128;
 
 /// One walk along the queue.
 #[derive(Default)]
-pub(super) struct Passing {
+pub(in crate::group) struct Passing {
     position: usize,
     waiting: Vec<Client>,
 }
 
 impl Passing {
     /// Returns the position of the request that runs. Those before it stay.
-    pub(super) fn position(&self) -> usize {
+    pub(in crate::group) fn position(&self) -> usize {
         self.position
     }
 
     /// Records that the request which has run waits for a load.
-    pub(super) fn record_waiting(&mut self, order: Order) {
+    pub(in crate::group) fn record_waiting(&mut self, order: Order) {
         self.position += 1;
         match order {
             Order::Within(client) if self.waiting.len() < CLIENTS_MAX => self.waiting.push(client),
@@ -39,7 +39,7 @@ impl Passing {
 
     /// Returns the position of the next request that may run.
     #[inline]
-    pub(super) fn advance(&mut self, order_at: impl Fn(usize) -> Option<Order>) -> Option<usize> {
+    pub(in crate::group) fn advance(&mut self, order_at: impl Fn(usize) -> Option<Order>) -> Option<usize> {
         while (1..PASSED_MAX).contains(&self.position) {
             match order_at(self.position)? {
                 Order::Within(client) if !self.waiting.contains(&client) => break,
@@ -53,7 +53,7 @@ impl Passing {
 
 /// The order that a queued request has to keep.
 #[derive(Clone, Copy)]
-pub(super) enum Order {
+pub(in crate::group) enum Order {
     /// That of its connection.
     Within(Client),
     /// It passes nothing, but may be passed: its connection holds back the writes that must follow it.
@@ -62,7 +62,7 @@ pub(super) enum Order {
 }
 
 impl Order {
-    pub(super) fn of(serial: Serial, command: &Command<'_>) -> Self {
+    pub(in crate::group) fn of(serial: Serial, command: &Command<'_>) -> Self {
         if watches::is_request(command) {
             Self::Fixed
         } else if !command.op.is_write() || is_claim(&command.executed()) {

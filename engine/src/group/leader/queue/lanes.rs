@@ -13,16 +13,20 @@ use core::hash::{Hash, Hasher};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::passing::Order;
-use super::{Queued, order_of};
-use crate::base::ids::Slot;
+use super::{Evaluations, Queued, SharedEvaluations, order_of};
+use crate::base::ids::{GroupId, Slot};
 use crate::base::time::{Instant, LogTime};
-use crate::group::waiting::{WaiterKey, remove_first};
-use crate::group::{Leading, Request, Shared};
+use crate::group::Request;
+use crate::group::leader::machines::Timers;
+use crate::group::serials::Serials;
+use crate::group::waiting::{Waiter, WaiterKey, remove_first};
 use crate::machine::classified::Classified;
 use crate::machine::collections::waiting::Hints;
-use crate::machine::command::Op;
+use crate::machine::command::{Command, Op};
 use crate::machine::custom::Instances;
+use crate::machine::state::State;
 use crate::protocol::serial::Client;
+use crate::storage::replica::Replica;
 
 /// A turn releases so many requests beyond those that have joined since the last.
 const RELEASED_LEN: usize = 64;
@@ -112,29 +116,25 @@ impl Lane {
     }
 }
 
-impl Leading<'_> {
-    /// Whether a new request waits in the lane of its slot. `may_call` is `false` if it is known to be no call or query.
+impl Evaluations {
     #[inline(always)]
-    pub(super) fn needs_lane(
-        &mut self,
-        shared: &mut Shared,
-        now: Instant,
-        request: &Request<'_>,
-        classified: &Classified<'_>,
-        may_call: bool,
-    ) -> bool {
-        (!self.leader.evaluations.lanes.is_empty() && self.follows_lane(shared, request, classified))
-            || (may_call && self.timers().backlog(now, request.slot, classified.inner()).is_some())
+    pub(in crate::group) fn has_lanes(&self) -> bool {
+        !self.lanes.is_empty()
     }
 
-    /// Adds a request that [needs a lane](Leading::needs_lane).
-    pub(super) fn join_lane(&mut self, shared: &Shared, now: Instant, queued: Queued) {
-        let Some(waiter) = self.leader.waiting.get(queued.key) else { return };
-        let (order, len, command) = (order_of(shared, waiter), waiter.command.len(), waiter.decoded());
+    /// Adds a request that needs a lane.
+    pub(in crate::group::leader) fn join_lane(
+        &mut self,
+        timers: Timers<'_>,
+        serials: &Serials,
+        queued: Queued,
+        waiter: &Waiter,
+    ) {
+        let now = queued.since;
+        let (order, len, command) = (order_of(serials, waiter), waiter.command.len(), waiter.decoded());
         let classified = Classified::of(&command);
-        let callee =
-            self.timers().backlog(now, queued.slot, classified.inner()).map(|_| classified.inner().key.to_vec());
-        let (round, lanes) = (self.leader.clock.log_time(now), &mut self.leader.evaluations.lanes);
+        let callee = timers.backlog(now, queued.slot, classified.inner()).map(|_| classified.inner().key.to_vec());
+        let (round, lanes) = (timers.clock.log_time(now), &mut self.lanes);
         let lane = lanes.by_slot.entry(queued.slot).or_insert_with(|| Lane { round, ..Lane::default() });
         lane.instances.extend(callee.filter(|callee| !lane.instances.contains(callee)));
         if classified.inner().op == Op::Lease {
@@ -149,25 +149,23 @@ impl Leading<'_> {
         (lane.joined_len, lanes.bytes) = (lane.joined_len + 1, lanes.bytes + len);
     }
 
-    /// Moves the requests that may go on into the queue. Call it at the end of each turn.
-    #[inline(always)]
-    pub(in crate::group::leader) fn advance_lanes(&mut self, shared: &mut Shared, now: Instant) {
-        if !self.leader.evaluations.lanes.is_empty() {
-            self.release_from_lanes(
-                shared,
-                (!self.leader.replication.is_closing()).then(|| self.leader.clock.log_time(now)),
-            );
-        }
-    }
-
+    /// Whether a new request must keep its order with one in the lane of its slot.
     #[inline(never)]
-    fn follows_lane(&mut self, shared: &mut Shared, request: &Request<'_>, classified: &Classified<'_>) -> bool {
-        let (command, serial) = (classified.command, shared.serials.of(request.token));
-        let is_pipelined = request.after > self.replica.log.last();
+    pub(in crate::group) fn follows_lane(
+        &mut self,
+        cpu: &mut SharedEvaluations,
+        group: GroupId,
+        replica: &Replica,
+        serials: &Serials,
+        request: &Request<'_>,
+        command: &Command<'_>,
+    ) -> bool {
+        let serial = serials.of(request.token);
+        let is_pipelined = request.after > replica.log.last();
         if serial.is_inquiry() || command.changes_all() || (is_pipelined && command.op.is_keyless()) {
-            self.release_from_lanes(shared, None);
+            self.release_from_lanes(cpu, group, &replica.state, None);
         }
-        let Some(lane) = self.leader.evaluations.lanes.by_slot.get(&request.slot) else { return false };
+        let Some(lane) = self.lanes.by_slot.get(&request.slot) else { return false };
         match Order::of(serial, command) {
             // Neither belongs to a connection's writes in this slot.
             _ if matches!(command.op, Op::Settle | Op::LeaseRenew) => false,
@@ -179,21 +177,27 @@ impl Leading<'_> {
 
     /// Releases what may go on at `time`, or without one, everything.
     #[inline(never)]
-    fn release_from_lanes(&mut self, shared: &mut Shared, time: Option<LogTime>) {
-        let (instances, evaluations) = (self.replica.state.module::<Instances>(), &mut *self.leader.evaluations);
-        let (mut lanes, was_empty) = (core::mem::take(&mut evaluations.lanes), evaluations.queue.is_empty());
+    pub(in crate::group) fn release_from_lanes(
+        &mut self,
+        cpu: &mut SharedEvaluations,
+        group: GroupId,
+        state: &State,
+        time: Option<LogTime>,
+    ) {
+        let instances = state.module::<Instances>();
+        let (mut lanes, was_empty) = (core::mem::take(&mut self.lanes), self.queue.is_empty());
         lanes.by_slot.retain(|slot, lane| {
             let oldest_due = |time, key: &[u8]| Some(instances.timer_backlog(*slot, key, time)?.oldest());
             let len = time.map_or(usize::MAX, |time| lane.advance(time, |key| oldest_due(time, key)));
             for (queued, command_len) in lane.queue.drain(..len.min(lane.queue.len())) {
                 lanes.bytes -= command_len;
-                evaluations.push(queued, command_len);
+                self.push(queued, command_len);
             }
             !lane.queue.is_empty()
         });
-        evaluations.lanes = lanes;
-        if was_empty && !evaluations.queue.is_empty() {
-            shared.evaluations.groups.push_back(self.config.group);
+        self.lanes = lanes;
+        if was_empty && !self.queue.is_empty() {
+            cpu.groups.push_back(group);
         }
     }
 }

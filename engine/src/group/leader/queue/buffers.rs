@@ -4,15 +4,15 @@ const SPARE_MAX: usize = 128;
 const SPARE_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Debug, Default)]
-pub(super) struct Buffers(Vec<Vec<u8>>);
+pub(in crate::group) struct Buffers(Vec<Vec<u8>>);
 
 impl Buffers {
     /// Returns an empty buffer: the last one used, which is the most likely to be cached.
-    pub(super) fn take(&mut self) -> Vec<u8> {
+    pub(in crate::group) fn take(&mut self) -> Vec<u8> {
         self.0.pop().unwrap_or_default()
     }
 
-    pub(super) fn recycle(&mut self, buffers: impl IntoIterator<Item = Vec<u8>>) {
+    pub(in crate::group) fn recycle(&mut self, buffers: impl IntoIterator<Item = Vec<u8>>) {
         for mut buffer in buffers {
             if self.0.len() < SPARE_MAX && (1..=SPARE_BYTES_MAX).contains(&buffer.capacity()) {
                 buffer.clear();
