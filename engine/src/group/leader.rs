@@ -1,5 +1,8 @@
 //! The leader role: appends entries, tracks each peer's acknowledgements, commits, and answers requests.
 //!
+//! Each feature owns its state, and gets only the [`borrows`] that it needs. [`Leading`] orders them: for a request in
+//! [`requests`], and for a turn in [`turn`].
+//!
 //! # Invariants
 //! - *Index order*: `applied <= commit <= last`.
 //! - *Leased reads*: a read is answered only if a read lease covers its arrival, by a leader whose own epoch is committed
@@ -30,6 +33,7 @@ pub(super) mod queue;
 mod queueing;
 pub(super) mod quorums;
 pub(super) mod read_through;
+mod reads;
 mod replicating;
 pub(super) mod replication;
 pub(super) mod requests;
@@ -39,15 +43,18 @@ pub(super) mod wait_queues;
 mod waiters;
 mod waking;
 mod watches;
+mod writes;
 
 use super::outboxes::Broadcast;
 use super::reads::readers::Coherence;
-use super::{Leading, Shared};
-use crate::base::ids::{Epoch, LogIndex, NodeId};
+use crate::base::ids::{LogIndex, NodeId};
 use crate::base::time::Instant;
 use crate::config::{GroupConfig, Settings};
 use crate::group::replication::founding::Founding;
 use crate::group::waiting::{WaitingList, earliest};
+use crate::machine::command::Command;
+use crate::machine::state::State;
+use crate::protocol::entry::Entry;
 use crate::storage::replica::Replica;
 use crate::util::lazy_box::LazyBox;
 use emissions::Emissions;
@@ -55,10 +62,10 @@ use eviction::Evictions;
 use expiry::Expiry;
 use outages::LogClock;
 use padding::Paddings;
-use queue::{Evaluations, HeldUp};
+use queue::{HeldUp, Queue};
 use quorums::QuorumRequests;
 use read_through::ReadThrough;
-use replication::{LeaseUse, Replication, Status};
+use replication::{Replication, Status};
 use uncommitted::Uncommitted;
 use wait_queues::WaitQueues;
 
@@ -75,13 +82,13 @@ pub(super) struct Leader {
     /// Wait queues for leases and blocking reads.
     pub(super) wait_queues: LazyBox<WaitQueues>,
     pub(super) quorums: LazyBox<QuorumRequests>,
-    pub(super) evaluations: LazyBox<Evaluations>,
+    pub(super) queue: LazyBox<Queue>,
     pub(super) uncommitted: Uncommitted,
     /// The coherent index, and the answers that wait for it.
     pub(super) coherence: Coherence,
     pub(super) clock: LogClock,
     pub(super) expiry: Expiry,
-    pub(super) emissions: LazyBox<Emissions>,
+    emissions: LazyBox<Emissions>,
     /// Whether reads that could be answered were left for the next turn, which is to come at once.
     pub(super) has_ready_reads: bool,
     pub(super) evictions: Evictions,
@@ -107,7 +114,7 @@ impl Leader {
             waiting: WaitingList::default(),
             wait_queues: LazyBox::default(),
             quorums: LazyBox::default(),
-            evaluations: LazyBox::default(),
+            queue: LazyBox::default(),
             uncommitted: Uncommitted::default(),
             paddings: Paddings::default(),
             coherence: Coherence::default(),
@@ -118,6 +125,15 @@ impl Leader {
             read_through: LazyBox::default(),
             has_ready_reads: false,
         }
+    }
+
+    /// Tells the features of an unapplied write that an earlier leader has appended.
+    pub(super) fn record_inherited(&mut self, state: &State, entry: &Entry<'_>, write: &Command<'_>) {
+        let (index, at) = (entry.id().index, (entry.slot(), entry.time()));
+        self.clock.record_write(state, index, at, write);
+        self.clock.record_tick(write);
+        self.emissions.record_inherited(index, write);
+        self.expiry.record_write(&self.clock, state, index, at, write);
     }
 
     /// Returns how many bytes are reserved for what is not applied.
@@ -151,18 +167,5 @@ impl Leader {
             self.read_through.next_alarm(),
             self.quorums.next_alarm(settings),
         ])
-    }
-}
-
-impl Leading<'_> {
-    /// Returns the epoch of what it appends and sends: that of the change under way, if there is one.
-    pub(super) fn epoch(&self) -> Epoch {
-        self.leader.replication.epoch(self.config)
-    }
-
-    /// Whether the coherent index is needed: by readers, or by change feeds.
-    #[inline]
-    fn has_readers(&self, shared: &Shared) -> bool {
-        self.leader.coherence.lease_use(self.readers) == LeaseUse::Readers || shared.settings.tells_agreed
     }
 }

@@ -9,7 +9,7 @@
 //! One serial for each row of the host's table of requests, and one fence for each process that has inquired.
 
 use super::output::{Refusal, Token};
-use super::{Group, Leading, Shared};
+use super::{Group, Shared};
 use crate::base::ids::{EntryId, Epoch, GroupId, NodeId, Slot};
 use crate::base::planted;
 use crate::protocol::serial::{SERIAL_BYTES, SenderId, Serial};
@@ -122,7 +122,7 @@ impl Group {
             *fence = serial.number().max(*fence);
             return Ok(());
         }
-        let epochs = term.first.zip(self.leading().as_ref().map(Leading::epoch));
+        let epochs = term.first.zip(self.leading().map(|it| it.leader.replication.epoch(it.config)));
         let is_late = term.fences(serial) || epochs.is_some_and(|(first, last)| !serial.is_from(first, last));
         if is_late && !planted::is(planted::router::LATE_COPY_TAKEN) {
             return Err(Refusal::NotLeader { group, leader });

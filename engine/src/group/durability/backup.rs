@@ -79,7 +79,7 @@ impl Group {
                 // A retry might never find a lease that still holds, so an empty page keeps the time of this request.
                 let waits = 2 * shared.settings.round_trip() > shared.settings.read_lease
                     && now.since(since) < shared.settings.request_timeout
-                    && leading.check_quorum(shared).is_ok();
+                    && leading.leader.replication.check_quorum(&shared.links, leading.config).is_ok();
                 return waits.then(|| Some(Waiting::encode(leadership, since))).ok_or(PageError::NoLease);
             }
             None => {

@@ -7,8 +7,6 @@
 //! The read lease uses the leader's monotonic clock.
 
 use super::Leader;
-use super::borrows::Read;
-use super::read_through::Rank;
 use super::replication::Status;
 use crate::base::ids::LogIndex;
 use crate::base::planted::{self, coherence};
@@ -16,7 +14,7 @@ use crate::base::time::Instant;
 use crate::group::output::OutputQueue;
 use crate::group::reads::readers::HeldAnswer;
 use crate::group::waiting::{SharedWaiting, WaitingList};
-use crate::group::{Allowance, Leading, Level, Shared};
+use crate::group::{Allowance, Leading, Shared};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::extension::transaction;
@@ -83,7 +81,11 @@ impl Leading<'_> {
                 Stop::Done => return true,
                 Stop::Spent => return false,
                 // The requests that the last long entry has held up go first.
-                Stop::LongEntry if allowance == Allowance::Job && self.holds_up_requests() => return false,
+                Stop::LongEntry
+                    if allowance == Allowance::Job && self.leader.held_up.as_ref().is_some_and(|it| !it.is_empty()) =>
+                {
+                    return false;
+                }
                 Stop::LongEntry => is_long = true,
             }
         }
@@ -91,10 +93,6 @@ impl Leading<'_> {
             self.leader.held_up.get_or_insert_default();
         }
         false
-    }
-
-    fn holds_up_requests(&self) -> bool {
-        self.leader.held_up.as_ref().is_some_and(|held_up| !held_up.is_empty())
     }
 
     /// As [`Leading::apply_short`], and answers a blocked `XREAD` before a later entry can remove what it has waited for.
@@ -173,52 +171,6 @@ impl Leading<'_> {
         self.wake_notified(shared, now);
         self.wake_changed(shared, now, first);
         stop
-    }
-
-    /// Answers the reads that may be answered now: all under a lease, and otherwise those that arrived before its end.
-    pub(in crate::group) fn serve_reads(&mut self, shared: &mut Shared, now: Instant) {
-        self.leader.has_ready_reads = false;
-        if !self.leader.waiting.has_reads()
-            || !self.leader.replication.may_read(self.replica.commit)
-            || self.replica.state.is_mid_entry()
-        {
-            return;
-        }
-        let lease_end = self.leader.replication.lease_end(self.config, &shared.settings, now);
-        let is_leased = now < lease_end || planted::is(planted::common::READ_WITHOUT_LEASE);
-        let mut covered = if is_leased { Instant(u64::MAX) } else { lease_end };
-        while let Some(read) = self.leader.waiting.reads().take_ready(self.replica.applied.index, covered) {
-            let Some(waiter) = self.take_waiter(shared, read.key) else { continue };
-            let command = waiter.decoded();
-            let level = if waiter.level == Level::Coherent { Level::Coherent } else { Level::Commit };
-            // Since the lease has ended, a successor may have extended a deadline that has passed here.
-            let time = if is_leased {
-                self.leader.clock.log_time(now)
-            } else {
-                read.time.min(self.leader.clock.time_at(read.since))
-            };
-            if read.follows_misses && self.leader.read_through.has_miss_beside(&command) {
-                self.loader(shared, now).park_miss(
-                    Read { token: waiter.token, level, command: &command },
-                    time,
-                    Rank::InOrder,
-                );
-            } else {
-                self.answer_read(shared, (now, time), waiter.token, &command, level);
-            }
-            self.leader.waiting.reads().recycle(waiter.command);
-            if planted::is(planted::quorum::ARRIVAL_COVERED) {
-                covered = Instant(u64::MAX);
-            }
-            if shared.outputs.answer_bytes() > ANSWER_BYTES_PER_TURN {
-                // The answers together could exhaust memory, so let the host drain these first.
-                self.leader.has_ready_reads = self.leader.waiting.has_reads();
-                return;
-            }
-        }
-        if !is_leased && self.leader.waiting.has_reads() {
-            self.leader.replication.request_lease_for_read(shared, now);
-        }
     }
 }
 

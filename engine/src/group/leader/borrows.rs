@@ -55,7 +55,7 @@ impl Leading<'_> {
             settings: &shared.settings,
             config: self.config,
             replication: &leader.replication,
-            queue: &leader.evaluations,
+            queue: &leader.queue,
             held_up: &leader.held_up,
             links: &shared.links,
             feature_version: shared.feature_version,

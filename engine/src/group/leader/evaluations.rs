@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use super::admission::{LARGE_COMMAND_BYTES_MAX, broken_limit};
 use super::borrows::Parts;
+use super::instance_repair::awaited_by_resume;
 use super::queue::{Batch, Passing, Queued, Step, order_of};
 use crate::base::ids::{EntryId, LogIndex, Slot};
 use crate::base::planted::{self, collections as bugs};
@@ -47,7 +48,7 @@ impl Leading<'_> {
         match self.replica.awaited_by_watches(&shared.pool, queued.slot, command, &mut queued.scan) {
             Some(Awaited::Entry(index)) => Ok(Some(Step::Wait(Some(index)))),
             Some(Awaited::Database) => {
-                self.leader.evaluations.await_database(waited)?;
+                self.leader.queue.await_database(waited)?;
                 self.leader.replication.keep_lease(shared, self.config, now);
                 Ok(Some(Step::Wait(None)))
             }
@@ -62,7 +63,7 @@ impl Leading<'_> {
                         return Ok(Some(Step::Wait(Some(awaited))));
                     }
                 }
-                if let Some(index) = self.awaited_by_resume(shared, queued.slot, command) {
+                if let Some(index) = awaited_by_resume(self.replica, &shared.pool, queued.slot, command) {
                     return Ok(Some(Step::Wait(Some(index))));
                 }
                 let at = self.timers().call_time(now, queued.since, queued.slot, inner);
@@ -79,19 +80,19 @@ impl Leading<'_> {
     /// same batch.
     pub(in crate::group) fn run_queued(&mut self, shared: &mut Shared, now: Instant, batch: &mut Batch) -> Submitted {
         let mut passing = Passing::default();
-        self.leader.evaluations.restore_drafts(self.replica.log.last(), batch);
-        while let Some(key) = self.leader.evaluations.next(&self.leader.waiting, &shared.serials, &mut passing)
-            && let Some(waiter) = self.take_waiter(shared, key)
-            && let Some(mut queued) = self.leader.evaluations.remove(key, &waiter)
+        self.leader.queue.restore_drafts(self.replica.log.last(), batch);
+        while let Some(key) = self.leader.queue.next(&self.leader.waiting, &shared.serials, &mut passing)
+            && let Some(waiter) = self.waiters(shared).take(key)
+            && let Some(mut queued) = self.leader.queue.remove(key, &waiter)
         {
             let has_begun = batch.evaluated.is_some() || queued.slicing.is_suspended();
             let missing = if has_begun { None } else { self.room(shared).awaited_by(&waiter, queued.growth) };
-            self.leader.evaluations.set_running(Some(queued.since));
+            self.leader.queue.set_running(Some(queued.since));
             let step = match missing {
                 Some(growth) => Ok(self.await_room(shared, now, growth)),
                 None => self.run(shared, now, &waiter, &mut queued, batch),
             };
-            self.leader.evaluations.set_running(None);
+            self.leader.queue.set_running(None);
             let (awaited, submitted) = match step {
                 Ok(Step::Done) => {
                     shared.evaluations.buffers.recycle([waiter.command]);
@@ -103,8 +104,8 @@ impl Leading<'_> {
                 Ok(Step::AwaitLoad) => {
                     let (position, command_len) = (passing.position(), waiter.command.len());
                     passing.record_waiting(order_of(&shared.serials, &waiter));
-                    queued.key = self.admit(shared, waiter);
-                    self.leader.evaluations.put_aside(position, queued, command_len);
+                    queued.key = self.waiters(shared).admit(waiter);
+                    self.leader.queue.put_aside(position, queued, command_len);
                     continue;
                 }
                 Ok(Step::Wait(awaited)) => (awaited, Submitted::Taken),
@@ -119,8 +120,8 @@ impl Leading<'_> {
                 }
             };
             let command_len = waiter.command.len();
-            queued.key = self.admit(shared, waiter);
-            self.leader.evaluations.put_back(queued, command_len, awaited);
+            queued.key = self.waiters(shared).admit(waiter);
+            self.leader.queue.put_back(queued, command_len, awaited);
             return submitted;
         }
         Submitted::Taken
@@ -144,7 +145,7 @@ impl Leading<'_> {
         }
         let request = Request { token, group: self.config.group, slot, command: &waiter.command, level, after };
         let may_overtake = !queued.is_woken
-            && !self.leader.evaluations.is_woken_next()
+            && !self.leader.queue.is_woken_next()
             && !self.leader.replication.is_closing()
             && self.leader.wait_queues.reservations().concern(slot, &command);
         // A read needs the lease of the present.
@@ -191,11 +192,11 @@ impl Leading<'_> {
         if evaluated.spoils_draft || is_empty_claim {
             batch.drafts.discard(slot);
         }
-        let is_settled = self.leader.evaluations.last_awaited(&self.leader.waiting, slot) <= self.replica.applied.index;
+        let is_settled = self.leader.queue.last_awaited(&self.leader.waiting, slot) <= self.replica.applied.index;
         let is_read = evaluated.is_read() || is_empty_claim;
         let is_long = evaluated.reply.len() > LOGGED_READ_BYTES_MAX.min(shared.settings.value_bytes_max);
         // If the reply to a write without effect were lost, it could not run again behind a later one of its connection.
-        let later = || self.leader.evaluations.tokens_behind(&self.leader.waiting, slot);
+        let later = || self.leader.queue.tokens_behind(&self.leader.waiting, slot);
         let needs_receipt = || command.op.is_write() && shared.serials.is_followed(token, shared.me.node, later());
         let may_answer = is_read && (is_empty_claim || is_long || !needs_receipt());
         if may_answer && ((is_settled && self.check_lease(shared, now, since)) || planted::is(bugs::ANSWERED_EARLY)) {
@@ -253,8 +254,8 @@ impl Leading<'_> {
             return Ok(Some(Step::LogFull));
         }
         let downtime_ns = self.leader.clock.unapplied_downtime_ns(&self.replica.state);
-        self.leader.evaluations.scan(self.replica, &shared.pool, batch, downtime_ns);
-        let last = self.leader.evaluations.last_awaited(&self.leader.waiting, request.slot);
+        self.leader.queue.scan(self.replica, &shared.pool, batch, downtime_ns);
+        let last = self.leader.queue.last_awaited(&self.leader.waiting, request.slot);
         let is_drafted = !is_read && batch.drafts.get_mut(request.slot).is_some_and(|draft| !draft.has_id_of(command));
         if last > applied && !is_drafted && !planted::is(bugs::SLOT_NOT_DRAINED) {
             return Ok(Some(Step::Wait(Some(last))));
@@ -308,7 +309,7 @@ impl Leading<'_> {
         let may_be_unloaded = |key: &[u8]| shared.read_through.has(key) && !declared.contains(key);
         let scope = Scope {
             state: &self.replica.state,
-            id: EntryId { epoch: self.epoch(), index: self.replica.log.last().next() },
+            id: EntryId { epoch: self.leader.replication.epoch(self.config), index: self.replica.log.last().next() },
             time,
             wall_clock_ns: shared.wall_clock.map_or(time.0.cast_signed(), |clock| clock.unix_ns(now)),
             version: shared.feature_version,
@@ -357,7 +358,7 @@ impl Leading<'_> {
             batch.evaluated = Some(evaluated);
             return Ok(Step::LogFull);
         }
-        self.leader.evaluations.record_drafted(request.slot, self.replica.log.last());
+        self.leader.queue.record_drafted(request.slot, self.replica.log.last());
         if planted::is(bugs::PUBLISHED_EARLY) {
             for (channel, message) in itertools::Itertools::tuples(items(&evaluated.messages)) {
                 shared.outputs.publish(&[channel], message);
@@ -413,7 +414,7 @@ impl Leading<'_> {
     #[inline]
     fn try_pause(&mut self, shared: &mut Shared, now: Instant, batch: &mut Batch, position: usize) -> bool {
         let is_over = !shared.scheduler.budget().spend(1) || batch.has_sliced();
-        if is_over && self.leader.evaluations.len() > 0 {
+        if is_over && self.leader.queue.len() > 0 {
             self.pause(shared, now, batch, position);
         }
         is_over
@@ -427,6 +428,6 @@ impl Leading<'_> {
             _ = expiry.end_due(&mut log, scheduler, DEFAULT_STEPS);
         }
         let downtime_ns = self.leader.clock.unapplied_downtime_ns(&self.replica.state);
-        self.leader.evaluations.pause(self.replica, &shared.pool, batch, downtime_ns, position);
+        self.leader.queue.pause(self.replica, &shared.pool, batch, downtime_ns, position);
     }
 }

@@ -4,15 +4,14 @@
 //! state is sound, so unlike a [diverged](crate::group::divergence) replica it stays in service. But it acknowledges no new entries
 //! during the transfer, which therefore runs only while the others are a write quorum.
 
-use super::NewEntry;
 use crate::base::ids::{LogIndex, NodeId, Slot};
 use crate::base::time::Instant;
-use crate::group::output::Refusal;
 use crate::group::replication::progress::Progress;
-use crate::group::{Group, Leading, Request, Role, Shared, Submitted};
-use crate::machine::answer::AnswerSink;
+use crate::group::{Group, Role, Shared};
 use crate::machine::command::Command;
-use crate::machine::custom::{Instances, Maintenance, Obstacle, SnapshotPart, Verdict, is_delete, is_resume};
+use crate::machine::custom::{Instances, Maintenance, SnapshotPart, Verdict, is_delete, is_resume};
+use crate::storage::replica::Replica;
+use crate::util::sync::pool::Pool;
 
 impl Group {
     /// Returns the nodes that vote in a poll.
@@ -57,76 +56,45 @@ impl Group {
     }
 }
 
-impl Leading<'_> {
-    /// Answers a `MACHINE.RESUME` with an error if the instance has no state here, as it would only be frozen again. Returns
-    /// whether it did.
-    pub(super) fn try_refuse_resume(&self, shared: &mut Shared, request: &Request<'_>, command: &Command<'_>) -> bool {
-        let Some(fault) = self.obstacle_to_resume(request.slot, command) else { return false };
-        shared.outputs.done(request.token, |out| {
-            let text = format!(
-                "ERR the instance has no state on its leader: {fault}; if another replica has the state, stop the \
-                 leader's node and retry; otherwise use MACHINE.LOAD or MACHINE.DEL"
-            );
-            AnswerSink::into(out).error(&text);
-            self.replica.applied
-        });
-        true
-    }
+/// Returns the error for a `MACHINE.RESUME` of an instance that has no state here, as it would only be frozen again.
+pub(super) fn refusal_of_resume(replica: &Replica, slot: Slot, command: &Command<'_>) -> Option<String> {
+    obstacle_to_resume(replica, slot, command).map(|fault| {
+        format!(
+            "ERR the instance has no state on its leader: {fault}; if another replica has the state, stop the \
+             leader's node and retry; otherwise use MACHINE.LOAD or MACHINE.DEL"
+        )
+    })
+}
 
-    /// Returns the last unapplied load or deletion that decides whether a `MACHINE.RESUME` is refused.
-    pub(super) fn awaited_by_resume(&self, shared: &Shared, slot: Slot, command: &Command<'_>) -> Option<LogIndex> {
-        self.obstacle_to_resume(slot, command)?;
-        let replaces = |it: Command<'_>| {
-            (is_delete(&it) || SnapshotPart::of(&it.executed()).is_some()) && it.routing_key() == command.routing_key()
-        };
-        let (first, mut awaited) = (self.replica.applied.index.next(), None);
-        self.replica.visit_until(&shared.pool, first, self.replica.log.last(), |entry| {
-            if Command::decode(entry.body()).is_ok_and(replaces) {
-                awaited = Some(entry.id().index);
-            }
-        });
-        awaited
-    }
+/// Returns the last unapplied load or deletion that decides whether a `MACHINE.RESUME` is refused.
+pub(super) fn awaited_by_resume(replica: &Replica, pool: &Pool, slot: Slot, command: &Command<'_>) -> Option<LogIndex> {
+    obstacle_to_resume(replica, slot, command)?;
+    let replaces = |it: Command<'_>| {
+        (is_delete(&it) || SnapshotPart::of(&it.executed()).is_some()) && it.routing_key() == command.routing_key()
+    };
+    let (first, mut awaited) = (replica.applied.index.next(), None);
+    replica.visit_until(pool, first, replica.log.last(), |entry| {
+        if Command::decode(entry.body()).is_ok_and(replaces) {
+            awaited = Some(entry.id().index);
+        }
+    });
+    awaited
+}
 
-    #[inline]
-    fn obstacle_to_resume(&self, slot: Slot, command: &Command<'_>) -> Option<&str> {
-        let key = is_resume(command).then(|| command.routing_key())?;
-        self.replica.state.module::<Instances>().lasting_fault(slot, key)
-    }
+#[inline]
+fn obstacle_to_resume<'a>(replica: &'a Replica, slot: Slot, command: &Command<'_>) -> Option<&'a str> {
+    let key = is_resume(command).then(|| command.routing_key())?;
+    replica.state.module::<Instances>().lasting_fault(slot, key)
+}
 
-    /// Appends a `MACHINE.LOAD`, and reserves the memory that its state may take.
-    #[cold]
-    pub(super) fn submit_snapshot_part(
-        &mut self,
-        shared: &mut Shared,
-        now: Instant,
-        (request, command): (&Request<'_>, &Command<'_>),
-        part: SnapshotPart<'_>,
-    ) -> Result<Submitted, Refusal> {
-        let declared = self.replica.state.module::<Instances>().load_growth(request.slot, command.routing_key(), part);
-        let growth = match self.room(shared).check_with(command, declared) {
-            // More memory would not help.
-            Err(Refusal::OutOfMemory { .. }) if !self.may_load(shared, request.slot, command) => {
-                return Ok(self.answer_obstacle(shared, request.token, &Obstacle::NotFrozen));
-            }
-            checked => checked?,
-        };
-        let body = [request.command];
-        let entry = NewEntry::command(request.slot, &body, growth);
-        let appended = self.append_write(shared, now, (request.token, request.level), &entry);
-        Ok(appended.map_or(Submitted::LogFull, |_| Submitted::Taken))
-    }
-
-    /// Whether a `MACHINE.LOAD` may find its instance frozen, or is a retry.
-    fn may_load(&self, shared: &Shared, slot: Slot, load: &Command<'_>) -> bool {
-        let (state, key) = (&self.replica.state, load.routing_key());
-        let freezes =
-            |it: Command<'_>| Maintenance::of(&it.executed()) == Some(Maintenance::Freeze) && it.routing_key() == key;
-        let mut may_load =
-            state.module::<Instances>().is_frozen(slot, key) || state.is_spent(slot, self.replica.time, load);
-        self.replica.visit_from(&shared.pool, self.replica.applied.index.next(), |entry| {
-            may_load = may_load || Command::decode(entry.body()).is_ok_and(freezes);
-        });
-        may_load
-    }
+/// Whether a `MACHINE.LOAD` may find its instance frozen, or is a retry.
+pub(super) fn may_load(replica: &Replica, pool: &Pool, slot: Slot, load: &Command<'_>) -> bool {
+    let (state, key) = (&replica.state, load.routing_key());
+    let freezes =
+        |it: Command<'_>| Maintenance::of(&it.executed()) == Some(Maintenance::Freeze) && it.routing_key() == key;
+    let mut may_load = state.module::<Instances>().is_frozen(slot, key) || state.is_spent(slot, replica.time, load);
+    replica.visit_from(pool, replica.applied.index.next(), |entry| {
+        may_load = may_load || Command::decode(entry.body()).is_ok_and(freezes);
+    });
+    may_load
 }

@@ -120,7 +120,12 @@ impl Leading<'_> {
                 ReadDecision::Fail(text) => self.loader(shared, now).fail(waiter.token, &text),
                 ReadDecision::Register { .. } if self.try_requeue_watch(shared, now, &waiter) => {}
                 ReadDecision::Answer(time) | ReadDecision::Register { or_answer: Some(time) } => {
-                    self.answer_read(shared, (now, time), waiter.token, &waiter.decoded(), waiter.level);
+                    self.answer_read(
+                        shared,
+                        now,
+                        time,
+                        Read { token: waiter.token, level: waiter.level, command: &waiter.decoded() },
+                    );
                 }
                 ReadDecision::Register { or_answer: None } => self.loader(shared, now).park(waiter, miss),
             }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use super::NewEntry;
 use super::emissions::{Admission, StreamCall, event_bytes};
+use super::instance_repair::{may_load, refusal_of_resume};
 use super::outages::LogClock;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::slots::slot_of;
@@ -21,9 +22,10 @@ use crate::group::output::Refusal;
 use crate::group::{Leading, Request, Shared, Submitted};
 use crate::machine::classified::Classified;
 use crate::machine::command::Command;
+use crate::machine::custom::journal::Switch;
 use crate::machine::custom::{
-    BLOCKED, Call, Callee, INSTANCE_BYTES_MAX, Instances, OVERHEAD_BYTES, OutputStream, SnapshotPart, TimerBacklog,
-    Versioned,
+    BLOCKED, Call, Callee, INSTANCE_BYTES_MAX, Instances, OVERHEAD_BYTES, Obstacle, OutputStream, SnapshotPart,
+    TimerBacklog, Versioned,
 };
 use crate::storage::replica::Replica;
 
@@ -51,11 +53,12 @@ impl Declaration {
 
 impl Leading<'_> {
     /// Appends the write that starts a journal, if its stream can take the records and has no other use.
-    pub(super) fn submit_journal(
+    fn submit_journal(
         &mut self,
         shared: &mut Shared,
         now: Instant,
-        (request, command): (&Request<'_>, Command<'_>),
+        request: &Request<'_>,
+        command: Command<'_>,
         journal: OutputStream,
     ) -> Result<Submitted, Refusal> {
         let (state, streams) = (&self.replica.state, [journal]);
@@ -76,8 +79,10 @@ impl Leading<'_> {
         &mut self,
         shared: &mut Shared,
         now: Instant,
-        (request, call): (&Request<'_>, &Classified<'_>),
-        (write, version_at): (Versioned<'_>, Range<usize>),
+        request: &Request<'_>,
+        call: &Classified<'_>,
+        write: Versioned<'_>,
+        version_at: Range<usize>,
     ) -> Result<Submitted, Refusal> {
         let (command, key) = (call.command, call.inner().routing_key());
         let callee = self.replica.state.module::<Instances>().callee(request.slot, key);
@@ -100,12 +105,56 @@ impl Leading<'_> {
         let version = (write.stamp(version, shared.feature_version) | mark).to_le_bytes();
         let body = [&request.command[..version_at.start], &version, &request.command[version_at.end..]];
         let entry = NewEntry::command(request.slot, &body, growth);
-        let appended = self.append_write(shared, now, (request.token, request.level), &entry);
+        let appended = self.append_write(shared, now, request.token, request.level, &entry);
         if let Ok(id) = &appended
             && !streams.is_empty()
         {
             self.leader.emissions.record_call(self.replica.applied.index, (id.index, streams), open_at);
         }
+        Ok(appended.map_or(Submitted::LogFull, |_| Submitted::Taken))
+    }
+
+    #[cold]
+    pub(super) fn submit_maintenance(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        write: &Classified<'_>,
+    ) -> Result<Submitted, Refusal> {
+        if let Some(part) = SnapshotPart::of(write.inner()) {
+            self.submit_snapshot_part(shared, now, request, write.command, part)
+        } else if let Some(journal) = Switch::of(write.inner()).and_then(Switch::started) {
+            self.submit_journal(shared, now, request, *write.command, journal)
+        } else if let Some(text) = refusal_of_resume(self.replica, request.slot, write.command) {
+            shared.outputs.answer(request.token, self.replica.applied, |answer| answer.error(&text));
+            Ok(Submitted::Taken)
+        } else {
+            self.submit_marked(shared, now, request, write.command)
+        }
+    }
+
+    /// Appends a `MACHINE.LOAD`, and reserves the memory that its state may take.
+    #[cold]
+    fn submit_snapshot_part(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: &Command<'_>,
+        part: SnapshotPart<'_>,
+    ) -> Result<Submitted, Refusal> {
+        let declared = self.replica.state.module::<Instances>().load_growth(request.slot, command.routing_key(), part);
+        let growth = match self.room(shared).check_with(command, declared) {
+            // More memory would not help.
+            Err(Refusal::OutOfMemory { .. }) if !may_load(self.replica, &shared.pool, request.slot, command) => {
+                return Ok(self.answer_obstacle(shared, request.token, &Obstacle::NotFrozen));
+            }
+            checked => checked?,
+        };
+        let body = [request.command];
+        let entry = NewEntry::command(request.slot, &body, growth);
+        let appended = self.append_write(shared, now, request.token, request.level, &entry);
         Ok(appended.map_or(Submitted::LogFull, |_| Submitted::Taken))
     }
 }

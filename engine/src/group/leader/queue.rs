@@ -61,7 +61,7 @@ const DATABASE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Returns why a write within an evaluated request is refused.
 pub(crate) type Guard = dyn Fn(&Command<'_>) -> Option<&'static str> + Send + Sync;
 
-/// What the groups of one CPU share for evaluations.
+/// What the groups of one CPU share for queue.
 pub(crate) struct SharedEvaluations {
     pub(crate) evaluator: AssertUnwindSafe<Option<Arc<dyn Evaluator>>>,
     pub(crate) guard: AssertUnwindSafe<Option<Box<Guard>>>,
@@ -92,8 +92,8 @@ impl core::fmt::Debug for SharedEvaluations {
 }
 
 #[derive(Debug, Default, Hash)]
-pub(in crate::group) struct Evaluations {
-    queue: VecDeque<Queued>,
+pub(in crate::group) struct Queue {
+    requests: VecDeque<Queued>,
     lanes: Lanes,
     /// Of the queue.
     bytes: usize,
@@ -110,9 +110,9 @@ pub(in crate::group) struct Evaluations {
     unapplied: Unapplied,
 }
 
-impl Empty for Evaluations {
+impl Empty for Queue {
     const EMPTY: &'static Self = &Self {
-        queue: VecDeque::new(),
+        requests: VecDeque::new(),
         lanes: Lanes::EMPTY,
         bytes: 0,
         large_bytes: 0,
@@ -193,7 +193,7 @@ pub(super) struct Needs {
 /// What became of the first request.
 pub(super) enum Step {
     Done,
-    /// See [`Evaluations::awaited`].
+    /// See [`Queue::awaited`].
     Wait(Option<LogIndex>),
     /// It waits for a row, and others may pass it.
     AwaitLoad,
@@ -206,51 +206,51 @@ impl From<Submitted> for Step {
     }
 }
 
-impl Evaluations {
+impl Queue {
     /// Returns how many requests are queued.
     #[inline]
     pub(in crate::group) fn len(&self) -> usize {
-        self.queue.len()
+        self.requests.len()
     }
 
     /// Whether no request is queued, or in a lane.
     #[inline]
     pub(in crate::group) fn is_idle(&self) -> bool {
-        self.queue.is_empty() && self.lanes.is_empty()
+        self.requests.is_empty() && self.lanes.is_empty()
     }
 
     /// Whether the first request can go on without further input.
     pub(in crate::group) fn is_ready(&self, applied: LogIndex) -> bool {
-        !self.queue.is_empty() && self.awaited.is_some_and(|index| index <= applied)
+        !self.requests.is_empty() && self.awaited.is_some_and(|index| index <= applied)
     }
 
     /// Whether the first request waits for an entry at or before `index`.
     pub(super) fn awaits_through(&self, index: LogIndex) -> bool {
-        !self.queue.is_empty() && self.awaited.is_some_and(|awaited| awaited > LogIndex(0) && awaited <= index)
+        !self.requests.is_empty() && self.awaited.is_some_and(|awaited| awaited > LogIndex(0) && awaited <= index)
     }
 
     pub(in crate::group) fn first(&self) -> Option<WaiterKey> {
-        self.queue.front().map(|queued| queued.key)
+        self.requests.front().map(|queued| queued.key)
     }
 
     /// Iterates over the queued requests, first to last.
     pub(in crate::group) fn requests(&self) -> impl Iterator<Item = (Slot, WaiterKey)> {
-        self.queue.iter().map(|queued| (queued.slot, queued.key))
+        self.requests.iter().map(|queued| (queued.slot, queued.key))
     }
 
     pub(super) fn oldest_arrival(&self) -> Option<Instant> {
-        self.queue.iter().take(PASSED_MAX).map(|queued| queued.since).min()
+        self.requests.iter().take(PASSED_MAX).map(|queued| queued.since).min()
     }
 
     /// Returns the arrival time of the oldest queued or running request, ignoring woken claims, which skip the queue.
     pub(super) fn backlog_since(&self) -> Option<Instant> {
-        let queued = self.queue.iter().find(|queued| !queued.is_woken).map(|queued| queued.since);
+        let queued = self.requests.iter().find(|queued| !queued.is_woken).map(|queued| queued.since);
         earlier(earlier(self.running_since, queued), self.lanes.renewal_since())
     }
 
     /// Returns when the first request arrived, if later writes have to wait for it.
     pub(super) fn blocked_since(&self) -> Option<Instant> {
-        self.queue.front().filter(|_| !self.is_passable).map(|queued| queued.since)
+        self.requests.front().filter(|_| !self.is_passable).map(|queued| queued.since)
     }
 
     /// Checks that one more request may wait.
@@ -277,7 +277,7 @@ impl Evaluations {
     /// Returns the request that runs next.
     #[inline]
     pub(super) fn next(&self, waiting: &WaitingList, serials: &Serials, passing: &mut Passing) -> Option<WaiterKey> {
-        let key_at = |position: usize| self.queue.get(position).map(|queued| queued.key);
+        let key_at = |position: usize| self.requests.get(position).map(|queued| queued.key);
         key_at(passing.advance(|position| Some(order_of(serials, waiting.get(key_at(position)?)?)))?)
     }
 
@@ -287,22 +287,22 @@ impl Evaluations {
         self.running_since = since;
     }
 
-    /// Makes a request that has to wait the first again. See [`Evaluations::awaited`].
+    /// Makes a request that has to wait the first again. See [`Queue::awaited`].
     pub(super) fn put_back(&mut self, queued: Queued, command_len: usize, awaited: Option<LogIndex>) {
         (self.bytes, self.awaited, self.is_passable) = (self.bytes + command_len, awaited, false);
-        self.queue.push_front(queued);
+        self.requests.push_front(queued);
     }
 
     /// Returns a request that waits for a load to its position, where others may pass it.
     pub(super) fn put_aside(&mut self, position: usize, queued: Queued, command_len: usize) {
         (self.bytes, self.awaited, self.is_passable) = (self.bytes + command_len, None, true);
-        self.queue.insert(position, queued);
+        self.requests.insert(position, queued);
     }
 
     /// Decides whether the running transaction, which has `waited` so long, may go on waiting for the database.
     pub(super) fn await_database(&mut self, waited: Duration) -> Result<(), Refusal> {
         self.is_database_stalled |= waited > DATABASE_WAIT_MAX;
-        if self.is_database_stalled && !self.queue.is_empty() { Err(OVERLOADED) } else { Ok(()) }
+        if self.is_database_stalled && !self.requests.is_empty() { Err(OVERLOADED) } else { Ok(()) }
     }
 
     pub(super) fn record_settlement(&mut self) {
@@ -329,27 +329,30 @@ impl Evaluations {
 
     /// Iterates over the tokens of the requests that follow the running one of this slot.
     pub(super) fn tokens_behind(&self, waiting: &WaitingList, slot: Slot) -> impl Iterator<Item = Token> {
-        self.queue.iter().chain(self.lanes.requests_of(slot)).filter_map(|queued| Some(waiting.get(queued.key)?.token))
+        self.requests
+            .iter()
+            .chain(self.lanes.requests_of(slot))
+            .filter_map(|queued| Some(waiting.get(queued.key)?.token))
     }
 
     fn large_bytes(&self) -> usize {
-        if self.queue.is_empty() { 0 } else { self.large_bytes }
+        if self.requests.is_empty() { 0 } else { self.large_bytes }
     }
 
     /// Adds a request behind those that go before it (I1).
     fn push(&mut self, queued: Queued, command_len: usize) {
         let stays_ahead = |it: &Queued| it.is_woken || it.slicing.is_suspended();
-        let at = if queued.is_woken { self.queue.partition_point(stays_ahead) } else { self.queue.len() };
+        let at = if queued.is_woken { self.requests.partition_point(stays_ahead) } else { self.requests.len() };
         if at == 0 {
             self.awaited = Some(LogIndex(0));
         }
         self.bytes += command_len;
-        self.queue.insert(at, queued);
+        self.requests.insert(at, queued);
     }
 
     /// Removes a request that has left the waiting list.
     pub(super) fn remove(&mut self, key: WaiterKey, waiter: &Waiter) -> Option<Queued> {
-        let (position, queued) = remove_first(&mut self.queue, |queued| queued.key == key)?;
+        let (position, queued) = remove_first(&mut self.requests, |queued| queued.key == key)?;
         self.bytes -= waiter.command.len();
         if position == 0 {
             self.awaited = Some(LogIndex(0));

@@ -6,6 +6,7 @@ use super::Leader;
 use super::admission::is_versioned_write;
 use super::borrows::Parts;
 use super::emissions::has_machines_or_events;
+use super::instance_repair::awaited_by_resume;
 use super::machines::Timers;
 use super::queue::{Needs, Queued, Step};
 use super::read_through::loads_first;
@@ -97,23 +98,23 @@ impl Leading<'_> {
         needs: Needs,
         scan: WatchScan,
     ) -> Result<(), Refusal> {
-        self.check_quorum(shared)?;
-        self.leader.evaluations.check_capacity(&shared.settings, &shared.waiting, needs)?;
-        if self.leader.evaluations.len() == 0 && !needs.lane {
+        self.room(shared).check_quorum()?;
+        self.leader.queue.check_capacity(&shared.settings, &shared.waiting, needs)?;
+        if self.leader.queue.len() == 0 && !needs.lane {
             shared.evaluations.groups.push_back(self.config.group);
         }
         let mut bytes = shared.evaluations.buffers.take();
         bytes.extend_from_slice(request.command);
         revise_collections(&mut bytes, shared.feature_version);
         let (command_len, waiter) = (bytes.len(), Waiter::new(Kind::Queued, request.token, shared.deadline(now)));
-        let key = self.admit(shared, waiter.with_command(bytes, request.level));
+        let key = self.waiters(shared).admit(waiter.with_command(bytes, request.level));
         self.leader.clock.record_delay(&self.replica.state, now, key, request);
         let queued = Queued::new(key, request, command, now, self.replica.log.last(), needs, scan);
-        let Leader { evaluations, waiting, clock, .. } = &mut *self.leader;
+        let Leader { queue, waiting, clock, .. } = &mut *self.leader;
         if !needs.lane {
-            evaluations.add(&shared.settings, queued, command_len);
+            queue.add(&shared.settings, queued, command_len);
         } else if let Some(waiter) = waiting.get(key) {
-            evaluations.join_lane(Timers { replica: self.replica, clock }, &shared.serials, queued, waiter);
+            queue.join_lane(Timers { replica: self.replica, clock }, &shared.serials, queued, waiter);
         }
         if needs.keys {
             self.loader(shared, now).request_keys(command);
@@ -131,17 +132,17 @@ impl Leading<'_> {
         command: &Command<'_>,
     ) -> bool {
         // The first request may be waiting for this very settlement.
-        if command.op == Op::Settle && !self.leader.evaluations.is_suspended() {
-            self.leader.evaluations.record_settlement();
+        if command.op == Op::Settle && !self.leader.queue.is_suspended() {
+            self.leader.queue.record_settlement();
             return false;
         }
         let overtakes = planted::is(bugs::QUEUE_OVERTAKEN)
-            || (planted::is(bugs::WRITTEN_BETWEEN_SLICES) && self.leader.evaluations.is_suspended());
+            || (planted::is(bugs::WRITTEN_BETWEEN_SLICES) && self.leader.queue.is_suspended());
         // A read that appends a watch or the end of something overdue would make a suspended request start again.
-        let follows = self.leader.evaluations.len() > 0
+        let follows = self.leader.queue.len() > 0
             && (command.op.is_write()
                 || request.after > self.replica.log.last()
-                || (self.leader.evaluations.is_suspended()
+                || (self.leader.queue.is_suspended()
                     && (watches::is_request(command) || self.names_overdue(shared, now, request.slot, command))))
             && !overtakes;
         follows || self.room(shared).missing(command, request.level).is_some()
@@ -152,7 +153,7 @@ impl Leading<'_> {
     fn depends_on_entry(&self, shared: &Shared, slot: Slot, request: &Classified<'_>, scan: &mut WatchScan) -> bool {
         self.replica.awaited_by_watches(&shared.pool, slot, request.command, scan).is_some()
             || self.timers().awaited_clock(request.inner()).is_some()
-            || self.awaited_by_resume(shared, slot, request.command).is_some()
+            || awaited_by_resume(self.replica, &shared.pool, slot, request.command).is_some()
     }
 
     /// Emits the events that a request must follow, or returns what it has to wait for.
@@ -183,13 +184,12 @@ impl Leading<'_> {
         classified: &Classified<'_>,
     ) -> Result<Submitted, Refusal> {
         let before = self.replica.log.last();
-        let Some(began) = self.leader.evaluations.suspended_at(before).filter(|_| classified.command.op.is_write())
-        else {
+        let Some(began) = self.leader.queue.suspended_at(before).filter(|_| classified.command.op.is_write()) else {
             return self.submit_now(shared, now, request, classified, &mut WatchScan::default());
         };
         let submitted = self.submit_now(shared, began, request, classified, &mut WatchScan::default())?;
         if matches!(submitted, Submitted::Taken) && self.replica.log.last() == before.next() {
-            self.leader.evaluations.record_harmless(before.next());
+            self.leader.queue.record_harmless(before.next());
         }
         Ok(submitted)
     }
@@ -204,9 +204,9 @@ impl Leading<'_> {
         classified: &Classified<'_>,
         may_call: bool,
     ) -> bool {
-        let evaluations = &mut self.leader.evaluations;
-        (evaluations.has_lanes()
-            && evaluations.follows_lane(
+        let queue = &mut self.leader.queue;
+        (queue.has_lanes()
+            && queue.follows_lane(
                 &mut shared.evaluations,
                 self.config.group,
                 self.replica,

@@ -3,7 +3,7 @@
 
 use super::Leader;
 use super::borrows::Parts;
-use super::replication::{Commit, Network, Outcome, Released, Synced};
+use super::replication::{Commit, LeaseUse, Network, Outcome, Released, Synced};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use crate::base::scheduler::Scheduler;
@@ -164,7 +164,7 @@ impl Leading<'_> {
         let time = self.leader.clock.log_time(now);
         let Some((number, count)) = self.replica.state.renew(time, holder) else { return false };
         let waiter = Waiter::new(Kind::Renewal, token, shared.deadline(now));
-        let key = self.admit(shared, waiter);
+        let key = self.waiters(shared).admit(waiter);
         self.leader.replication.await_renewal(key, number, count);
         true
     }
@@ -186,8 +186,8 @@ impl Leading<'_> {
             && !leader.counts_all_followers()
             && !self.has_readers(shared)
             && !leader.waiting.has_reads()
-            && leader.evaluations.is_idle()
-            && !leader.evaluations.is_suspended()
+            && leader.queue.is_idle()
+            && !leader.queue.is_suspended()
             && !shared.quorums.timer.is_active(now)
     }
 
@@ -198,9 +198,10 @@ impl Leading<'_> {
         self.leader.replication.check_lease(shared, self.config, lease_use, now, since)
     }
 
-    #[inline(always)]
-    pub(in crate::group) fn check_quorum(&self, shared: &Shared) -> Result<(), Refusal> {
-        self.leader.replication.check_quorum(&shared.links, self.config)
+    /// Whether the coherent index is needed: by readers, or by change feeds.
+    #[inline]
+    pub(super) fn has_readers(&self, shared: &Shared) -> bool {
+        self.leader.coherence.lease_use(self.readers) == LeaseUse::Readers || shared.settings.tells_agreed
     }
 }
 

@@ -76,14 +76,9 @@ impl Leading<'_> {
         }
         self.leader.replication.note_echoes(self.config, now);
         self.call_freed(shared, now);
-        if self.leader.evaluations.has_lanes() {
+        if self.leader.queue.has_lanes() {
             let time = (!self.leader.replication.is_closing()).then(|| self.leader.clock.log_time(now));
-            self.leader.evaluations.release_from_lanes(
-                &mut shared.evaluations,
-                self.config.group,
-                &self.replica.state,
-                time,
-            );
+            self.leader.queue.release_from_lanes(&mut shared.evaluations, self.config.group, &self.replica.state, time);
         }
         // If the log is full, the alarm makes room.
         let _ = self.advance_loads(shared, now);
@@ -109,8 +104,13 @@ impl Leading<'_> {
             self.resume_misses(shared, now);
         }
         let awaits_confirmation = self.leader.quorums.len() > 0 && self.advance_quorums(shared, now);
-        if shared.quorums.timer.is_active(now) {
-            self.time_round(shared, now);
+        // A round measures the members, not the wait for a batch.
+        if shared.quorums.timer.is_active(now)
+            && RoundFacts::of(self.config.group, &self.leader.replication, &shared.links, self.replica)
+                .advance(&mut shared.quorums.timer, now)
+            && shared.has_lazy_followers()
+        {
+            self.leader.replication.request_lease();
         }
         let wants_lease = self.leader.replication.begin_sending();
         let urgency = if shared.has_lazy_followers() {
@@ -136,8 +136,8 @@ impl Leading<'_> {
         let is_waiting = self.replica.commit < self.replica.log.last()
             || self.leader.waiting.has_reads()
             || awaits_confirmation
-            || self.leader.evaluations.len() > 0
-            || self.check_quorum(shared).is_err();
+            || self.leader.queue.len() > 0
+            || self.room(shared).check_quorum().is_err();
         self.leader.replication.record_waiting(now, is_waiting);
     }
 
@@ -172,7 +172,7 @@ impl Leading<'_> {
         let has_deadlines = || state.keys_in_progress().next_deadline().or(leader.expiry.earliest()).is_some();
         if (leader.clock.key_clock(state).is_set() || has_deadlines())
             && !leader.replication.is_closing()
-            && !leader.evaluations.is_suspended()
+            && !leader.queue.is_suspended()
             && !matches!(leader.replication.status(), Status::Founding(_))
         {
             let _ = self.appender(shared, now).log_wall_clock();
@@ -183,15 +183,15 @@ impl Leading<'_> {
     #[inline(never)]
     fn track_outages(&mut self, shared: &mut Shared, now: Instant) {
         let record_waits = |leader: &mut Leader, replica: &Replica| {
-            let blocked_since = leader.evaluations.blocked_since();
+            let blocked_since = leader.queue.blocked_since();
             leader.clock.record_waits(now, Delays { replica, replication: &leader.replication, blocked_since })
         };
         let mut waits_since = record_waits(self.leader, self.replica);
-        let Leader { clock, waiting, replication, evaluations, .. } = &mut *self.leader;
+        let Leader { clock, waiting, replication, queue, .. } = &mut *self.leader;
         let limit = clock.time_limit(self.replica.applied.index, |key| waiting.get(key).is_some());
         if clock.has_outage(now) {
             // A tick would keep the group from draining, or make a script start again.
-            let may_append = !replication.is_closing() && !evaluations.is_suspended();
+            let may_append = !replication.is_closing() && !queue.is_suspended();
             if clock.is_stalled(&shared.settings, now, waits_since, limit)
                 || !may_append
                 || self.appender(shared, now).log_outage().is_err()
@@ -214,23 +214,6 @@ impl Leading<'_> {
             self.leader.replication.request_lease();
         }
         needs.awaits_write_quorum
-    }
-
-    #[cold]
-    fn time_round(&mut self, shared: &mut Shared, now: Instant) {
-        let facts = RoundFacts {
-            group: self.config.group,
-            peers: self.leader.replication.peers(),
-            reachable: self.leader.replication.reachable(&shared.links),
-            last: self.replica.log.last(),
-            is_serving: self.leader.replication.is_serving(self.replica.commit),
-            wants_lease: self.leader.replication.wants_lease(),
-        };
-        let has_begun = facts.advance(&mut shared.quorums.timer, now);
-        // A round measures the members, not the wait for a batch.
-        if has_begun && shared.has_lazy_followers() {
-            self.leader.replication.request_lease();
-        }
     }
 
     #[inline(always)]

@@ -7,34 +7,27 @@
 mod tests;
 
 use super::borrows::Parts;
+use super::replication::Replication;
 use crate::base::ids::EntryId;
 use crate::base::planted;
 use crate::base::time::Instant;
+use crate::config::GroupConfig;
 use crate::group::output::{Ended, Refusal};
+use crate::group::replication::links::Links;
 use crate::group::waiting::{AckPlace, Cause, Kind, Lack, OVERLOADED, Reply, Rules, Waiter, WaiterKey, WriteWaiter};
 use crate::group::{Leading, Shared};
 use crate::util::lazy_box::LazyBox;
 
 impl Leading<'_> {
-    /// Has a request wait. The caller has checked the limit, unless the request comes from another wait.
-    #[inline]
-    pub(in crate::group) fn admit(&mut self, shared: &mut Shared, waiter: Waiter) -> WaiterKey {
-        self.leader.waiting.admit(&mut shared.waiting, self.config.group, waiter)
-    }
-
-    /// Ends a wait; the caller owes the reply. Take a request before running it, or a panic could refuse it after its effect.
-    #[inline]
-    pub(in crate::group) fn take_waiter(&mut self, shared: &mut Shared, key: WaiterKey) -> Option<Waiter> {
-        self.leader.waiting.take(&mut shared.waiting, key)
-    }
-
     /// Ends a wait that has not succeeded, and replies. A stale key has no effect.
     pub(in crate::group) fn fail_waiter(&mut self, shared: &mut Shared, key: WaiterKey, cause: Cause) {
-        let Some(waiter) = self.take_waiter(shared, key) else { return };
+        let Some(waiter) = self.waiters(shared).take(key) else { return };
         if self.on_failed(shared, key, &waiter, cause) == Reply::Default {
             let refusal = match cause {
                 Cause::Refused(refusal) => refusal,
-                Cause::Timeout(_) => self.timeout_refusal(shared, waiter.kind.rules().lack),
+                Cause::Timeout(_) => {
+                    timeout_refusal(&self.leader.replication, &shared.links, self.config, waiter.kind.rules().lack)
+                }
             };
             shared.outputs.reply(waiter.token, waiter.failure(refusal));
         }
@@ -65,7 +58,14 @@ impl Leading<'_> {
     /// Ends the requests whose deadline has come. A write that was appended may still commit, so its outcome is unknown.
     pub(super) fn time_out_waiters(&mut self, shared: &mut Shared, now: Instant) {
         while let Some(WriteWaiter { index, token, .. }) = self.leader.waiting.pop_write_due(&mut shared.waiting, now) {
-            let id = EntryId { epoch: self.replica.log.epoch_at(&shared.pool, index).unwrap_or(self.epoch()), index };
+            let id = EntryId {
+                epoch: self
+                    .replica
+                    .log
+                    .epoch_at(&shared.pool, index)
+                    .unwrap_or(self.leader.replication.epoch(self.config)),
+                index,
+            };
             let ended = if planted::is(planted::common::TIMEOUT_AS_REFUSAL) {
                 Ended::Refused(Refusal::NoQuorum { group: self.config.group, have: 0, need: self.config.write_quorum })
             } else {
@@ -89,7 +89,7 @@ impl Leading<'_> {
         match waiter.kind {
             Kind::Read => self.leader.waiting.reads().forget(key),
             Kind::Renewal => self.leader.replication.forget_renewal(key),
-            Kind::Queued => self.leader.evaluations.forget(key, waiter),
+            Kind::Queued => self.leader.queue.forget(key, waiter),
             Kind::Held => self.leader.coherence.forget(key),
             Kind::Acks { need, index } => {
                 let Parts { log, mut waiters, .. } = self.split(shared, now);
@@ -104,14 +104,13 @@ impl Leading<'_> {
         }
         Reply::Default
     }
+}
 
-    fn timeout_refusal(&self, shared: &Shared, lack: Lack) -> Refusal {
-        let (group, have, need) =
-            (self.config.group, self.leader.replication.reachable(&shared.links), self.config.write_quorum);
-        match lack {
-            Lack::Lease => Refusal::NoLease { group, have, need },
-            Lack::Capacity if have >= need => OVERLOADED,
-            Lack::Capacity | Lack::Quorum => Refusal::NoQuorum { group, have, need },
-        }
+fn timeout_refusal(replication: &Replication, links: &Links, config: &GroupConfig, lack: Lack) -> Refusal {
+    let (group, have, need) = (config.group, replication.reachable(links), config.write_quorum);
+    match lack {
+        Lack::Lease => Refusal::NoLease { group, have, need },
+        Lack::Capacity if have >= need => OVERLOADED,
+        Lack::Capacity | Lack::Quorum => Refusal::NoQuorum { group, have, need },
     }
 }

@@ -194,10 +194,10 @@ impl Leading<'_> {
     fn wake(&mut self, shared: &mut Shared, now: Instant, key: &[u8], topic: Option<&[u8]>) {
         let Some(queues) = self.leader.wait_queues.existing_mut() else { return };
         for woken in queues.take_woken(key, topic) {
-            let Some(waiter) = self.take_waiter(shared, woken) else { continue };
+            let Some(waiter) = self.waiters(shared).take(woken) else { continue };
             if shared.outputs.answer_bytes() <= ANSWER_BYTES_PER_TURN {
-                let since = (now, self.leader.clock.log_time(now));
-                self.answer_read(shared, since, waiter.token, &waiter.decoded(), waiter.level);
+                let read = Read { token: waiter.token, level: waiter.level, command: &waiter.decoded() };
+                self.answer_read(shared, now, self.leader.clock.log_time(now), read);
             } else {
                 self.defer_read(shared, now, waiter);
             }

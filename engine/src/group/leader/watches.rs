@@ -27,7 +27,7 @@ impl Leading<'_> {
         request: &Request<'_>,
         command: &Command<'_>,
     ) -> Result<Submitted, Refusal> {
-        if self.check_quorum(shared).is_ok() && self.appender(shared, now).log_outage().is_err() {
+        if self.room(shared).check_quorum().is_ok() && self.appender(shared, now).log_outage().is_err() {
             return Ok(Submitted::LogFull);
         }
         let (replica, slot, keys) = (&*self.replica, request.slot, command.read_keys().collect::<BTreeSet<_>>());
@@ -39,7 +39,7 @@ impl Leading<'_> {
         let is_immediate = all_exist
             && !keys.iter().any(|key| replica.state.watches().contains(slot, key, replica.applied))
             && !replica.is_any_named_in_flight(&shared.pool, slot, &keys);
-        let next = EntryId { epoch: self.epoch(), index: replica.log.last().next() };
+        let next = EntryId { epoch: self.leader.replication.epoch(self.config), index: replica.log.last().next() };
         let (seen, awaited) = if is_immediate { (replica.applied, LogIndex(0)) } else { (next, next.index) };
 
         let registration = WatchList::default().with(keys, seen).registration();

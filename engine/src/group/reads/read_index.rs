@@ -34,7 +34,11 @@ impl Group {
         let may_read = is_leased && leading.leader.replication.may_read(commit) && !leading.leader.has_ready_reads;
         // No single time suits the states before and after a tick that adds downtime.
         let may_read = may_read && leading.leader.clock.unapplied_downtime_ns(&leading.replica.state) == 0;
-        may_read.then(|| ReadIndex { epoch: leading.epoch(), commit, time: leading.leader.clock.log_time(now) })
+        may_read.then(|| ReadIndex {
+            epoch: leading.leader.replication.epoch(leading.config),
+            commit,
+            time: leading.leader.clock.log_time(now),
+        })
     }
 
     /// Whether the end of the turn has a lease to renew, or a renewal to schedule.

@@ -433,16 +433,7 @@ impl Group {
                 if pads {
                     leader.paddings.record(&mut leader.uncommitted, [applied, entry.id().index], &write);
                 }
-                leader.clock.record_write(&self.replica.state, entry.id().index, (entry.slot(), entry.time()), &write);
-                leader.emissions.record_inherited(entry.id().index, &write);
-                leader.clock.record_tick(&write);
-                leader.expiry.record_write(
-                    &leader.clock,
-                    &self.replica.state,
-                    entry.id().index,
-                    (entry.slot(), entry.time()),
-                    &write,
-                );
+                leader.record_inherited(&self.replica.state, entry, &write);
             }
         });
         let before = core::mem::replace(&mut self.config, config);

@@ -8,6 +8,7 @@ use crate::control::record::{Change, ChangeKind, News};
 use crate::group::leader::replication::Status;
 use crate::group::output::Event;
 use crate::group::reads::readers::Readers;
+use crate::group::takeover::cutover::is_log_settled;
 use crate::group::{Leading, Shared};
 use crate::storage::log::LogFull;
 
@@ -98,5 +99,10 @@ impl Leading<'_> {
         self.replicator().set_peers(shared, now, update);
         shared.outputs.notify(Event::Serving { group, epoch });
         self.advance_commit(shared, now);
+    }
+
+    /// Whether every request has its answer, and all readers agree on the log.
+    pub(in crate::group) fn is_drained(&self) -> bool {
+        self.leader.waiting.is_empty() && is_log_settled(self.replica, self.readers, &self.leader.coherence)
     }
 }

@@ -18,12 +18,13 @@
 //! # Source
 //! `docs/replication.md`, "Split and merge".
 
-use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex};
+use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, NodeId};
 use crate::base::planted::{self, moves};
 use crate::base::time::{Instant, LogTime};
+use crate::group::leader::replication::Replication;
 use crate::group::output::{Refusal, SmallMessage};
-use crate::group::reads::readers::Readers;
-use crate::group::{Group, Leading, Role, Shared, Tenure};
+use crate::group::reads::readers::{Coherence, Readers};
+use crate::group::{Group, Role, Shared, Tenure};
 use crate::machine::command::{Command, Op};
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::kv::Garbage;
@@ -73,34 +74,27 @@ impl Source {
     }
 }
 
-impl Leading<'_> {
-    /// Refuses what would keep a closing group from draining. The host sends it again, to this group or to a successor.
-    #[cold]
-    pub(in crate::group) fn check_closing(&self, shared: &Shared, command: &Command<'_>) -> Result<(), Refusal> {
-        let ends_a_wait = command.op == Op::Settle && !self.leader.replication.is_closed();
-        if ends_a_wait || planted::is(moves::CLOSED_GROUP_WRITES) {
-            return Ok(());
-        }
-        Err(Refusal::NotLeader { group: self.config.group, leader: shared.me.node })
+/// Refuses what would keep a closing group from draining. The host sends it again, to this group or to a successor.
+#[cold]
+pub(in crate::group) fn check_closing(
+    replication: &Replication,
+    group: GroupId,
+    leader: NodeId,
+    command: &Command<'_>,
+) -> Result<(), Refusal> {
+    let ends_a_wait = command.op == Op::Settle && !replication.is_closed();
+    if ends_a_wait || planted::is(moves::CLOSED_GROUP_WRITES) {
+        return Ok(());
     }
+    Err(Refusal::NotLeader { group, leader })
+}
 
-    /// Whether every request has its answer, and all readers agree on the log.
-    pub(in crate::group) fn is_drained(&self) -> bool {
-        self.leader.waiting.is_empty() && self.is_log_settled()
-    }
-
-    /// Whether it would be drained without the waiters that closing refuses.
-    pub(super) fn would_drain_at_once(&self) -> bool {
-        let waiting = &self.leader.waiting;
-        self.is_log_settled() && waiting.len() == waiting.table().ends_on_closing_len()
-    }
-
-    fn is_log_settled(&self) -> bool {
-        let (leader, last) = (&*self.leader, self.replica.log.last());
-        self.replica.commit == last
-            && (self.readers.is_empty() || leader.coherence.through() == last)
-            && self.replica.state.proposals().next().is_none()
-    }
+/// Whether all entries are committed, all readers agree on them, and no proposal is open.
+pub(super) fn is_log_settled(replica: &Replica, readers: &Readers, coherence: &Coherence) -> bool {
+    let last = replica.log.last();
+    replica.commit == last
+        && (readers.is_empty() || coherence.through() == last)
+        && replica.state.proposals().next().is_none()
 }
 
 impl Group {

@@ -8,6 +8,7 @@ use crate::base::ids::{Epoch, ReplicaId};
 use crate::base::time::Instant;
 use crate::control::record::ChangeKind;
 use crate::group::leader::NewEntry;
+use crate::group::takeover::cutover::is_log_settled;
 use crate::group::{Group, Shared};
 use crate::machine::command::{Command, Op};
 
@@ -53,9 +54,12 @@ impl Group {
     pub(in crate::group) fn log_time_before_handover(&mut self, shared: &mut Shared, now: Instant) {
         let Some(mut leading) = self.leading().filter(|it| !it.leader.replication.is_closing()) else { return };
         let (leader, replica) = (&*leading.leader, &*leading.replica);
+        // Closing refuses the waiters that are left.
+        let would_drain_at_once = is_log_settled(replica, leading.readers, &leader.coherence)
+            && leader.waiting.len() == leader.waiting.table().ends_on_closing_len();
         let is_idle = leader.replication.is_serving(replica.commit)
             && leader.replication.change().is_none()
-            && leading.would_drain_at_once();
+            && would_drain_at_once;
         if is_idle && (replica.state.tick().is_some() || replica.state.next_deadline().is_some()) {
             let (slot, tick) = (leading.config.slots.first, Command::new(Op::Tick, b"").head());
             // With a full log, the clock loses what it would in a failover.

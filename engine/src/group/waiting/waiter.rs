@@ -84,7 +84,7 @@ pub(crate) enum Kind {
     Renewal,
     /// `need` followers that hold the entry at `index`.
     Acks { need: u8, index: LogIndex },
-    /// Its turn in the queue of evaluations.
+    /// Its turn in the queue of queue.
     Queued,
     /// The end of a long entry.
     HeldUp,

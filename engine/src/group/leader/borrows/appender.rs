@@ -12,7 +12,7 @@ use crate::config::{GroupConfig, Settings};
 use crate::group::eviction::SharedEviction;
 use crate::group::leader::downtime::WallClock;
 use crate::group::leader::outages::LogClock;
-use crate::group::leader::queue::{Evaluations, HeldUp};
+use crate::group::leader::queue::{HeldUp, Queue};
 use crate::group::leader::replication::Replication;
 use crate::group::leader::uncommitted::Uncommitted;
 use crate::group::output::Refusal;
@@ -37,7 +37,7 @@ pub(in crate::group) struct Appender<'a> {
     pub(in crate::group) config: &'a GroupConfig,
     pub(in crate::group) replication: &'a Replication,
     /// An entry of the leader's own may disturb these requests.
-    pub(in crate::group) queue: &'a LazyBox<Evaluations>,
+    pub(in crate::group) queue: &'a LazyBox<Queue>,
     pub(super) held_up: &'a Option<Box<HeldUp>>,
     pub(in crate::group) links: &'a Links,
     pub(in crate::group) feature_version: FeatureVersion,

@@ -45,6 +45,7 @@ impl Waiters<'_> {
     }
 
     /// Has a request wait. The caller has checked the limit, unless the request comes from another wait.
+    #[inline(always)]
     pub(in crate::group) fn admit(&mut self, waiter: Waiter) -> WaiterKey {
         self.list.admit(self.cpu, self.config.group, waiter)
     }
@@ -59,7 +60,8 @@ impl Waiters<'_> {
         self.serials.of(token)
     }
 
-    /// Ends a wait; the caller owes the reply.
+    /// Ends a wait; the caller owes the reply. Take a request before running it, or a panic could refuse it after its effect.
+    #[inline(always)]
     pub(in crate::group) fn take(&mut self, key: WaiterKey) -> Option<Waiter> {
         self.list.take(self.cpu, key)
     }

@@ -7,7 +7,7 @@
 
 use core::panic::AssertUnwindSafe;
 
-use super::Evaluations;
+use super::Queue;
 use crate::base::ids::LogIndex;
 use crate::machine::extension::evaluation::{Drafts, Evaluated};
 use crate::machine::keys::kv::Garbage;
@@ -45,11 +45,11 @@ impl Batch {
     }
 }
 
-impl Evaluations {
+impl Queue {
     /// Goes on with the drafts of the last batch, if it has paused and the log still ends at `last` (I1).
     #[inline]
     pub(in crate::group) fn restore_drafts(&mut self, last: LogIndex, batch: &mut Batch) {
-        if let Some(kept) = self.queue.front_mut().and_then(|queued| queued.kept.take()) {
+        if let Some(kept) = self.requests.front_mut().and_then(|queued| queued.kept.take()) {
             batch.drafts.restore(kept.drafts.0, kept.last == last && batch.evaluated.is_none());
         }
     }
@@ -67,7 +67,7 @@ impl Evaluations {
         (self.awaited, self.is_passable) = (Some(LogIndex(0)), position > 0);
         if !batch.drafts.is_empty() && last > replica.applied.index {
             self.scan(replica, pool, batch, downtime_ns);
-            if let Some(first) = self.queue.front_mut() {
+            if let Some(first) = self.requests.front_mut() {
                 first.kept = Some(Box::new(Kept { drafts: AssertUnwindSafe(batch.drafts.keep()), last }));
             }
         }

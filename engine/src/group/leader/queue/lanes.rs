@@ -13,7 +13,7 @@ use core::hash::{Hash, Hasher};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::passing::Order;
-use super::{Evaluations, Queued, SharedEvaluations, order_of};
+use super::{Queue, Queued, SharedEvaluations, order_of};
 use crate::base::ids::{GroupId, Slot};
 use crate::base::time::{Instant, LogTime};
 use crate::group::Request;
@@ -116,7 +116,7 @@ impl Lane {
     }
 }
 
-impl Evaluations {
+impl Queue {
     #[inline(always)]
     pub(in crate::group) fn has_lanes(&self) -> bool {
         !self.lanes.is_empty()
@@ -185,7 +185,7 @@ impl Evaluations {
         time: Option<LogTime>,
     ) {
         let instances = state.module::<Instances>();
-        let (mut lanes, was_empty) = (core::mem::take(&mut self.lanes), self.queue.is_empty());
+        let (mut lanes, was_empty) = (core::mem::take(&mut self.lanes), self.requests.is_empty());
         lanes.by_slot.retain(|slot, lane| {
             let oldest_due = |time, key: &[u8]| Some(instances.timer_backlog(*slot, key, time)?.oldest());
             let len = time.map_or(usize::MAX, |time| lane.advance(time, |key| oldest_due(time, key)));
@@ -196,7 +196,7 @@ impl Evaluations {
             !lane.queue.is_empty()
         });
         self.lanes = lanes;
-        if was_empty && !self.queue.is_empty() {
+        if was_empty && !self.requests.is_empty() {
             cpu.groups.push_back(group);
         }
     }

@@ -18,7 +18,7 @@ use core::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use super::buffers::Buffers;
-use super::{Batch, Evaluations, SharedEvaluations};
+use super::{Batch, Queue, SharedEvaluations};
 use crate::base::ids::{GroupId, LogIndex, Slot};
 use crate::base::time::Instant;
 use crate::group::leader::replication::Replication;
@@ -142,21 +142,21 @@ impl SharedEvaluations {
     }
 }
 
-impl Evaluations {
+impl Queue {
     /// Whether the first request has outlasted a slice.
     pub(in crate::group) fn is_long(&self) -> bool {
-        self.queue.front().is_some_and(|queued| queued.slicing.is_long)
+        self.requests.front().is_some_and(|queued| queued.slicing.is_long)
     }
 
     #[inline]
     pub(in crate::group) fn is_suspended(&self) -> bool {
-        self.queue.front().is_some_and(|queued| queued.slicing.is_suspended())
+        self.requests.front().is_some_and(|queued| queued.slicing.is_suspended())
     }
 
     /// Whether the claim of a woken waiter has queued behind the running request, which was suspended then. If that starts again,
     /// it must not yield to the waiter: each would wait for the other.
     pub(in crate::group) fn is_woken_next(&self) -> bool {
-        self.queue.front().is_some_and(|queued| queued.is_woken)
+        self.requests.front().is_some_and(|queued| queued.is_woken)
     }
 
     /// Returns the share of the CPU's waiters that this queue may fill.
@@ -166,13 +166,13 @@ impl Evaluations {
 
     /// Returns the moment of the suspended request (I2), if it is consistent with a log that ends at `last`.
     pub(in crate::group) fn suspended_at(&self, last: LogIndex) -> Option<Instant> {
-        let slicing = &self.queue.front()?.slicing;
+        let slicing = &self.requests.front()?.slicing;
         slicing.suspension.as_ref().is_some_and(|suspension| suspension.last == last).then_some(slicing.began)
     }
 
     /// Records that the suspended request cannot see the entry at `index`, which is the only one since.
     pub(in crate::group) fn record_harmless(&mut self, index: LogIndex) {
-        if let Some(suspension) = self.queue.front_mut().and_then(|first| first.slicing.suspension.as_mut()) {
+        if let Some(suspension) = self.requests.front_mut().and_then(|first| first.slicing.suspension.as_mut()) {
             suspension.last = index;
         }
     }

@@ -2,8 +2,11 @@
 
 use crate::base::ids::{GroupId, LogIndex};
 use crate::base::time::Instant;
+use crate::group::leader::replication::Replication;
+use crate::group::replication::links::Links;
 use crate::group::replication::progress::{Peer, Progress};
 use crate::quorum::meter::RoundTimer;
+use crate::storage::replica::Replica;
 
 /// What the leader knows just before it sends the appends of a turn.
 pub(in crate::group) struct RoundFacts<'a> {
@@ -17,7 +20,19 @@ pub(in crate::group) struct RoundFacts<'a> {
     pub(in crate::group) wants_lease: bool,
 }
 
-impl RoundFacts<'_> {
+impl<'a> RoundFacts<'a> {
+    #[cold]
+    pub(in crate::group) fn of(group: GroupId, replication: &'a Replication, links: &Links, replica: &Replica) -> Self {
+        Self {
+            group,
+            peers: replication.peers(),
+            reachable: replication.reachable(links),
+            last: replica.log.last(),
+            is_serving: replication.is_serving(replica.commit),
+            wants_lease: replication.wants_lease(),
+        }
+    }
+
     /// Records the acknowledgements of the group's open round. Returns whether a new round begins with this turn's appends.
     pub(in crate::group) fn advance(&self, timer: &mut RoundTimer, now: Instant) -> bool {
         let open = timer.sent_by(self.group);

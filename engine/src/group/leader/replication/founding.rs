@@ -4,7 +4,7 @@ use super::{Network, Replication, Replicator, Status};
 use crate::base::ids::{LogIndex, NodeId, ReplicaId};
 use crate::base::time::Instant;
 use crate::config::GroupConfig;
-use crate::group::output::Event;
+use crate::group::output::{Event, Refusal};
 use crate::group::replication::founding::{Founding, Verdict, view_quorum};
 use crate::group::replication::links::Links;
 use crate::group::replication::progress::Peer;
@@ -95,6 +95,22 @@ impl Replication {
             Status::Adopted { .. } | Status::Serving { .. } => {}
         }
         true
+    }
+
+    #[inline(always)]
+    pub(in crate::group) fn check_serving(&self, links: &Links, config: &GroupConfig) -> Result<(), Refusal> {
+        if matches!(self.status, Status::Serving { .. }) {
+            return Ok(());
+        }
+        let group = config.group;
+        match self.verdict(links, config) {
+            Verdict::Founded => Ok(()),
+            Verdict::Waiting { have, need } => Err(Refusal::NoQuorum { group, have, need }),
+            Verdict::Refused { earlier, witnesses } => {
+                let missing = ReplicaId { node: config.leader, incarnation: earlier };
+                Err(Refusal::Unavailable { group, missing, witnesses })
+            }
+        }
     }
 }
 
