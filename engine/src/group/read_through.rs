@@ -1,10 +1,9 @@
 //! The engine's access to the [read-through](super::leader::read_through) of a group that it may lead.
 
-use super::leader::read_through::{EXPIRY_NEEDS_UPGRADE, Marks, Unpinning};
 use super::{Copies, Correction, Group, Load, Role, Shared};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::LogIndex;
 use crate::base::time::Instant;
+use crate::group::leader::read_through::{Marks, Unpinning};
 use crate::machine::command::Command;
 use crate::machine::confirmed_mark::ConfirmedMark;
 use crate::machine::keys::stored::StoredValue;
@@ -23,7 +22,7 @@ impl Group {
 
     pub(crate) fn confirmed_mark(&self, shared: &Shared) -> Option<LogIndex> {
         let Role::Leader(leader) = &self.role else { return None };
-        let logged = || leader.may_read(self.replica.commit).then(|| self.logged_marks(shared).own());
+        let logged = || leader.replication.may_read(self.replica.commit).then(|| self.logged_marks(shared).own());
         leader.read_through.marks().map(Marks::own).or_else(logged)
     }
 
@@ -45,7 +44,7 @@ impl Group {
         now: Instant,
         correction: Correction<'_>,
     ) -> Result<bool, LogFull> {
-        self.leading().map_or(Ok(false), |mut leading| leading.try_correct(shared, now, correction))
+        self.leading().map_or(Ok(false), |mut leading| leading.loader(shared, now).try_correct(correction))
     }
 
     pub(crate) fn finish_load(
@@ -58,8 +57,6 @@ impl Group {
         if let Role::Leader(leader) = &mut self.role
             && let Some(read_through) = leader.read_through.existing_mut()
         {
-            let is_early = ttl_ns.is_some() && shared.feature_version < FeatureVersion::V5;
-            let row = if is_early { Err(EXPIRY_NEEDS_UPGRADE.trim_start_matches("ERR ").to_owned()) } else { row };
             read_through.finish_load(&shared.settings, now, load, (row, ttl_ns));
         }
     }
@@ -82,7 +79,9 @@ impl Group {
             shared.read_through.remove_group(group);
             return Ok(());
         };
-        let pass = Unpinning::new(stored, lacks, copies, *shared.scheduler.budget());
-        leading.unpin_stored(shared, now, pass)
+        let mut pass = Unpinning::new(stored, lacks, copies, *shared.scheduler.budget());
+        let result = leading.loader(shared, now).unpin_stored(&mut pass);
+        *shared.scheduler.budget() = pass.budget();
+        result
     }
 }

@@ -6,22 +6,21 @@
 //! # Time and units
 //! The read lease uses the leader's monotonic clock.
 
+use super::Leader;
+use super::replication::Status;
 use crate::base::ids::LogIndex;
 use crate::base::planted::{self, coherence};
 use crate::base::time::Instant;
+use crate::group::output::OutputQueue;
+use crate::group::reads::readers::HeldAnswer;
+use crate::group::waiting::{SharedWaiting, WaitingList};
+use crate::group::{Allowance, Leading, Shared};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::extension::transaction;
 use crate::machine::state::State;
 use crate::protocol::entry::Entry;
 use crate::storage::replica::{Stop, apply};
-
-use super::read_through::Rank;
-use super::{Leader, Status};
-use crate::group::output::OutputQueue;
-use crate::group::reads::readers::HeldAnswer;
-use crate::group::waiting::{SharedWaiting, WaitingList};
-use crate::group::{Allowance, Leading, Level, Shared};
 
 /// Bytes of answers after which the reads that waited together wait for the next turn.
 pub(in crate::group) const ANSWER_BYTES_PER_TURN: usize = 1 << 20;
@@ -39,7 +38,8 @@ impl Leading<'_> {
         allowance: Allowance,
     ) {
         // Reads must see all writes acknowledged by earlier leaders, which precede this epoch's first entry.
-        let is_first = matches!(self.leader.status, Status::Serving { view } if self.replica.applied.index < view);
+        let is_first =
+            matches!(*self.leader.replication.status(), Status::Serving { view } if self.replica.applied.index < view);
         if self.replica.state.is_mid_entry() && !self.apply(shared, now, self.replica.applied.index.next(), allowance) {
             return;
         }
@@ -81,7 +81,11 @@ impl Leading<'_> {
                 Stop::Done => return true,
                 Stop::Spent => return false,
                 // The requests that the last long entry has held up go first.
-                Stop::LongEntry if allowance == Allowance::Job && self.holds_up_requests() => return false,
+                Stop::LongEntry
+                    if allowance == Allowance::Job && self.leader.held_up.as_ref().is_some_and(|it| !it.is_empty()) =>
+                {
+                    return false;
+                }
                 Stop::LongEntry => is_long = true,
             }
         }
@@ -91,15 +95,11 @@ impl Leading<'_> {
         false
     }
 
-    fn holds_up_requests(&self) -> bool {
-        self.leader.held_up.as_ref().is_some_and(|held_up| !held_up.is_empty())
-    }
-
     /// As [`Leading::apply_short`], and answers a blocked `XREAD` before a later entry can remove what it has waited for.
     #[inline(never)]
     fn apply_waking(&mut self, shared: &mut Shared, now: Instant, through: LogIndex, allowance: Allowance) -> Stop {
         loop {
-            let (last, topics) = self.find_waking_entry(shared, through);
+            let (last, topics) = self.leader.wait_queues.find_waking_entry(self.replica, &shared.pool, through);
             let stop = self.apply_short(shared, now, last, allowance);
             if stop != Stop::Done {
                 return stop;
@@ -162,12 +162,7 @@ impl Leading<'_> {
         *used_bytes = (*used_bytes + self.replica.state.used_bytes()).saturating_sub(used_before);
         // Lets the engine start freeing it in this turn.
         shared.garbage.append(self.replica.state.garbage_mut());
-        if let Some(expiry) = self.leader.expiry.existing_mut() {
-            expiry.advance(self.replica.applied.index);
-        }
-        if let Some(evaluations) = self.leader.evaluations.existing_mut() {
-            evaluations.publish(shared, self.replica.applied.index);
-        }
+        self.leader.expiry.advance(self.replica.applied.index);
         if !shared.relays_messages() {
             self.leader.broadcast.advance(self.replica, &mut shared.outputs);
         } else if self.replica.effects.outbox().last() >= Some(first) {
@@ -176,46 +171,6 @@ impl Leading<'_> {
         self.wake_notified(shared, now);
         self.wake_changed(shared, now, first);
         stop
-    }
-
-    /// Answers the reads that may be answered now: all under a lease, and otherwise those that arrived before its end.
-    pub(in crate::group) fn serve_reads(&mut self, shared: &mut Shared, now: Instant) {
-        self.leader.has_ready_reads = false;
-        if !self.leader.waiting.has_reads()
-            || !self.leader.may_read(self.replica.commit)
-            || self.replica.state.is_mid_entry()
-        {
-            return;
-        }
-        let lease_end = self.leader.lease_end(self.config, &shared.settings, now);
-        let is_leased = now < lease_end || planted::is(planted::common::READ_WITHOUT_LEASE);
-        let mut covered = if is_leased { Instant(u64::MAX) } else { lease_end };
-        while let Some(read) = self.leader.waiting.reads().take_ready(self.replica.applied.index, covered) {
-            let Some(waiter) = self.take_waiter(shared, read.key) else { continue };
-            let command = waiter.decoded();
-            let level = if waiter.level == Level::Coherent { Level::Coherent } else { Level::Commit };
-            // Since the lease has ended, a successor may have extended a deadline that has passed here.
-            let time =
-                if is_leased { self.leader.log_time(now) } else { read.time.min(self.leader.time_at(read.since)) };
-            if read.follows_misses && self.leader.read_through.has_miss_beside(&command) {
-                self.park_miss(shared, (now, time), (waiter.token, level), (&command, Rank::InOrder));
-            } else {
-                self.answer_read(shared, (now, time), waiter.token, &command, level);
-            }
-            self.leader.waiting.reads().recycle(waiter.command);
-            if planted::is(planted::quorum::ARRIVAL_COVERED) {
-                covered = Instant(u64::MAX);
-            }
-            if shared.outputs.answer_bytes() > ANSWER_BYTES_PER_TURN {
-                // The answers together could exhaust memory, so let the host drain these first.
-                self.leader.has_ready_reads = self.leader.waiting.has_reads();
-                return;
-            }
-        }
-        if !is_leased && self.leader.waiting.has_reads() {
-            self.leader.demand.record_read(shared, now);
-            self.ask(shared, now);
-        }
     }
 }
 

@@ -11,7 +11,6 @@ use crate::base::ids::{EntryId, LogIndex};
 use crate::base::time::Instant;
 use crate::group::output::Refusal;
 use crate::group::{Leading, Request, Shared, Submitted};
-use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::extension::transaction;
 use crate::machine::watches::{self, WatchList};
@@ -28,32 +27,33 @@ impl Leading<'_> {
         request: &Request<'_>,
         command: &Command<'_>,
     ) -> Result<Submitted, Refusal> {
-        if self.check_quorum(shared).is_ok() && self.log_outage(shared, now).is_err() {
+        if self.room(shared).check_quorum().is_ok() && self.appender(shared, now).log_outage().is_err() {
             return Ok(Submitted::LogFull);
         }
         let (replica, slot, keys) = (&*self.replica, request.slot, command.read_keys().collect::<BTreeSet<_>>());
         if replica.is_any_versioned(&shared.pool, slot, &keys) {
-            shared.outputs.done(request.token, |out| {
-                AnswerSink::into(out).error(VERSIONED);
-                replica.applied
-            });
+            shared.outputs.answer(request.token, replica.applied, |answer| answer.error(VERSIONED));
             return Ok(Submitted::Taken);
         }
         let all_exist = keys.iter().all(|key| replica.state.keys().item(key).is_some());
         let is_immediate = all_exist
             && !keys.iter().any(|key| replica.state.watches().contains(slot, key, replica.applied))
             && !replica.is_any_named_in_flight(&shared.pool, slot, &keys);
-        let next = EntryId { epoch: self.epoch(), index: replica.log.last().next() };
+        let next = EntryId { epoch: self.leader.replication.epoch(self.config), index: replica.log.last().next() };
         let (seen, awaited) = if is_immediate { (replica.applied, LogIndex(0)) } else { (next, next.index) };
 
         let registration = WatchList::default().with(keys, seen).registration();
         let growth = watches::growth_of(&registration.command());
         // A full node takes it, because the transaction may free memory.
-        match self.check_room(shared, &registration.command()).and_then(|_| self.check_memory(shared, growth, true)) {
+        match self
+            .room(shared)
+            .check(&registration.command())
+            .and_then(|_| self.room(shared).check_memory(growth, true))
+        {
             Err(_) if all_exist => return self.submit_read(shared, now, request, command),
             checked => checked?,
         }
-        if self.append(shared, now, &NewEntry::command(slot, &[registration.as_bytes()], growth)).is_err() {
+        if self.appender(shared, now).append(&NewEntry::command(slot, &[registration.as_bytes()], growth)).is_err() {
             return Ok(Submitted::LogFull);
         }
         let read = transaction::answering_with(command, seen);
@@ -73,10 +73,7 @@ impl Leading<'_> {
         if self.replica.may_hold_watches(&shared.pool, request.slot, &watches::listed(&command).collect()) {
             return self.submit_write(shared, now, request, command);
         }
-        shared.outputs.done(request.token, |out| {
-            AnswerSink::into(out).ok();
-            self.replica.applied
-        });
+        shared.outputs.answer(request.token, self.replica.applied, |answer| answer.ok());
         Ok(Submitted::Taken)
     }
 }

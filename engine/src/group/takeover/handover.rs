@@ -8,6 +8,7 @@ use crate::base::ids::{Epoch, ReplicaId};
 use crate::base::time::Instant;
 use crate::control::record::ChangeKind;
 use crate::group::leader::NewEntry;
+use crate::group::takeover::cutover::is_log_settled;
 use crate::group::{Group, Shared};
 use crate::machine::command::{Command, Op};
 
@@ -51,19 +52,25 @@ impl Group {
 
     /// Has an idle leader append a tick before it drains, because its successor's clock goes on from the last entry.
     pub(in crate::group) fn log_time_before_handover(&mut self, shared: &mut Shared, now: Instant) {
-        let Some(mut leading) = self.leading().filter(|it| !it.leader.is_closing) else { return };
+        let Some(mut leading) = self.leading().filter(|it| !it.leader.replication.is_closing()) else { return };
         let (leader, replica) = (&*leading.leader, &*leading.replica);
-        let is_idle = leader.is_serving(replica.commit) && leader.change.is_none() && leading.would_drain_at_once();
+        // Closing refuses the waiters that are left.
+        let would_drain_at_once = is_log_settled(replica, leading.readers, &leader.coherence)
+            && leader.waiting.len() == leader.waiting.table().ends_on_closing_len();
+        let is_idle = leader.replication.is_serving(replica.commit)
+            && leader.replication.change().is_none()
+            && would_drain_at_once;
         if is_idle && (replica.state.tick().is_some() || replica.state.next_deadline().is_some()) {
             let (slot, tick) = (leading.config.slots.first, Command::new(Op::Tick, b"").head());
             // With a full log, the clock loses what it would in a failover.
-            let _ = leading.append(shared, now, &NewEntry::command(slot, &[&tick], 0));
+            let _ = leading.appender(shared, now).append(&NewEntry::command(slot, &[&tick], 0));
         }
     }
 
     /// Promises the epoch of a handover, if this replica leads and has drained.
     pub(crate) fn hand_over(&mut self, shared: &mut Shared, now: Instant) {
-        let is_drained = self.leading().is_some_and(|leading| leading.leader.is_closing && leading.is_drained());
+        let is_drained =
+            self.leading().is_some_and(|leading| leading.leader.replication.is_closing() && leading.is_drained());
         if let Some((candidate, epoch)) = self.successor().filter(|(_, epoch)| is_drained && *epoch > self.promise) {
             self.handle_seal(shared, now, candidate, epoch);
         }
