@@ -13,6 +13,7 @@ pub mod directory;
 pub mod founding;
 pub mod journal;
 pub mod keyspace;
+mod legacy;
 #[doc(hidden)]
 pub mod long_turns;
 mod network;

@@ -177,14 +177,14 @@ impl Balancer {
 
     /// Returns what to do next, if anything. To be called often, and only after the previous order has ended.
     pub fn step(&mut self, state: &State, now: Instant) -> Option<Order> {
-        if now < self.step_at || !state.takes_orders() {
+        if now < self.step_at || !state.is_formed() || !state.is_supported() {
             return None;
         }
         let settings = self.settings;
         self.step_at = now.saturating_add(settings.settle / STEPS_PER_SETTLE);
         self.stability.observe(state, settings.settle, now);
         let cuts = &self.reach.cuts()[..self.reach.cuts().len().min(CUTS_RECORDED_MAX)];
-        if state.records_cuts() && state.cuts() != cuts {
+        if state.cuts() != cuts {
             return Some(Order::RecordCuts(cuts.to_vec()));
         }
         // A failed move is taken back even while paused: its group would be left with a replica too few.

@@ -42,7 +42,7 @@ pub struct Heartbeat {
     pub without_quorum: Vec<GroupId>,
     /// Nodes that the sender finds silent or knows to have exited. Set only by core nodes.
     pub silent: Vec<NodeId>,
-    /// The sender's monotonic clock, in nanoseconds. Only its rate is meaningful to others.
+    /// The sender's monotonic clock, in nanoseconds. Release 0.1.6 requires the field.
     pub clock_ns: u64,
 }
 
@@ -153,7 +153,7 @@ impl Detector {
 
     /// Records a heartbeat, unless its incarnation is superseded. Returns whether suspicions may have changed.
     pub fn hear(&mut self, heartbeat: &Heartbeat, now: Instant) -> bool {
-        let Heartbeat { from, turns, without_quorum, silent, clock_ns } = heartbeat;
+        let Heartbeat { from, turns, without_quorum, silent, .. } = heartbeat;
         self.expect(*from, now);
         let was_silent = self.nodes.get(&from.node).is_some_and(|heard| heard.is_silent(now));
         let heard = self.nodes.get_mut(&from.node).expect("it is expected");
@@ -172,16 +172,12 @@ impl Detector {
         }
         (heard.at, heard.last_beat, heard.gone_at) = (now, Some(now), None);
         heard.set_timeout(self.suspicion.saturating_mul(self.backoff), now);
-        // During a back-off the heartbeat may have waited in a queue.
-        if self.backoff == 1 {
-            heard.rate.note(Instant(*clock_ns), now);
-        }
         heard.without_quorum = without_quorum;
         heard.silent.clone_from(silent);
         has_changed
     }
 
-    /// Records a reading of a node's clock. From then on its heartbeats no longer count as readings.
+    /// Records a reading of a node's clock.
     pub(crate) fn record_round_trip(&mut self, from: ReplicaId, trip: RoundTrip) {
         if let Some(heard) = self.nodes.get_mut(&from.node).filter(|heard| heard.incarnation == from.incarnation) {
             heard.rate.record_round_trip(trip);
@@ -486,7 +482,9 @@ mod tests {
         for _ in 0..400 {
             at += 37;
             for (node, permille) in [(1, 1_000), (2, 1_010), (3, 1_050)] {
-                detector.hear(&Heartbeat { clock_ns: ms(at * permille / 1_000).0, ..beat(node, at, &[]) }, ms(at));
+                detector.hear(&beat(node, at, &[]), ms(at));
+                let trip = RoundTrip { sent: ms(at), remote: ms(at * permille / 1_000), received: ms(at) };
+                detector.record_round_trip(replica(node), trip);
             }
         }
         let off = detector.clocks_off(ms(at));

@@ -4,9 +4,6 @@
 //! offset changes from window to window by more than that error, one clock is faster than the other. A backlog only widens the error.
 //! A node is *off* if at most half of the clocks, its own included, agree with it: of two clocks that differ, both are.
 //!
-//! Below feature version 3 there are no round trips. The quickest heartbeat of each window is used instead, and assumed not to have
-//! waited in a queue.
-//!
 //! # Time and units
 //! Windows of [`WINDOW`] on the receiver's clock, counted from the first reading in each. Rates in parts per million, relative to
 //! the receiver's clock. Two clocks disagree if they differ by more than [`CLOCK_DRIFT_PPM`] and by the error of the readings,
@@ -35,7 +32,6 @@ pub const JITTER: Duration = Duration::from_millis(50);
 pub(super) struct Rate {
     /// The last one is not over.
     windows: VecDeque<Window>,
-    has_round_trips: bool,
 }
 
 /// A reading of another node's clock.
@@ -66,22 +62,9 @@ struct Reading {
 }
 
 impl Rate {
-    /// Records a heartbeat's send and receive times.
-    pub(super) fn note(&mut self, theirs: Instant, mine: Instant) {
-        if !self.has_round_trips {
-            self.record(theirs, mine, Duration::ZERO);
-        }
-    }
-
-    pub(super) fn record_round_trip(&mut self, RoundTrip { sent, remote, received }: RoundTrip) {
-        if !core::mem::replace(&mut self.has_round_trips, true) {
-            self.windows.clear();
-        }
+    pub(super) fn record_round_trip(&mut self, RoundTrip { sent, remote: theirs, received }: RoundTrip) {
         let error = received.since(sent) / 2;
-        self.record(remote, sent.min(received).saturating_add(error), error);
-    }
-
-    fn record(&mut self, theirs: Instant, mine: Instant, error: Duration) {
+        let mine = sent.min(received).saturating_add(error);
         let signed = |at: Instant| i64::try_from(at.0).unwrap_or(i64::MAX);
         let reading = Reading { error, behind_ns: signed(mine).saturating_sub(signed(theirs)), at: mine };
         match self.windows.back_mut().filter(|window| mine.since(window.since) < WINDOW) {
@@ -126,14 +109,15 @@ mod tests {
 
     const BEAT_NS: u64 = 37_500_000;
 
-    /// A clock that is faster by so much, heard for so long, with each heartbeat up to 10 ms on its way.
+    /// A clock that is faster by so much, read for so long, with each reply up to 10 ms on its way.
     fn heard(ppm: i64, seconds: u64) -> Rate {
         let mut rate = Rate::default();
         let mut random = fastrand::Rng::with_seed(7);
         for beat in 0..seconds * 1_000_000_000 / BEAT_NS {
             let sent = 1_000_000_000_000 + beat * BEAT_NS;
             let shown = sent.wrapping_add_signed(i64::try_from(sent).expect("small") / 1_000_000 * ppm);
-            rate.note(Instant(shown), Instant(sent + random.u64(..10_000_000)));
+            let received = Instant(sent + random.u64(..10_000_000));
+            rate.record_round_trip(RoundTrip { sent: Instant(sent), remote: Instant(shown), received });
         }
         rate
     }
@@ -148,11 +132,12 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_that_all_take_longer_for_a_while_are_no_other_rate() {
+    fn replies_that_all_take_longer_for_a_while_are_no_other_rate() {
         let mut rate = heard(0, 10);
         for beat in 0..200 {
             let sent = 1_010_000_000_000 + beat * BEAT_NS;
-            rate.note(Instant(sent), Instant(sent + 40_000_000));
+            let (sent, received) = (Instant(sent), Instant(sent + 40_000_000));
+            rate.record_round_trip(RoundTrip { sent, remote: sent, received });
         }
         let rates = [(1, (0, 0)), (2, (0, 0)), (3, rate.ppm().expect("known"))];
         assert_eq!(off(&rates).count(), 0);
@@ -166,7 +151,6 @@ mod tests {
             let (sent, (there, back)) = (250 * number, delays(*number));
             let remote = Instant((sent + there) * 1_000_000_u64.wrapping_add_signed(ppm));
             let received = Instant((sent + there + back) * 1_000_000);
-            rate.note(remote, received);
             rate.record_round_trip(RoundTrip { sent: Instant(sent * 1_000_000), remote, received });
             rate.ppm().is_some_and(|rate| !agree(rate, (0, 0)))
         })

@@ -95,7 +95,7 @@ pub struct State {
     /// Omitted at version 1, so that old and new builds write the same snapshots.
     #[serde(default, skip_serializing_if = "FeatureVersion::is_v1")]
     feature_version: FeatureVersion,
-    /// Set once an operator has changed N, R or W, which needs version 2.
+    /// Set once an operator has changed N, R or W.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     quorum_config: Option<QuorumConfig>,
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
@@ -128,10 +128,10 @@ struct Answered {
 struct Registered {
     incarnation: Incarnation,
     holder: Holder,
-    /// Whether the process has shown the latest write-ahead log of its node. Needs feature version 2.
+    /// Whether the process has shown the latest write-ahead log of its node.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     has_log: bool,
-    /// An earlier incarnation that groups still count, with the nonce of its last process. Needs feature version 2.
+    /// An earlier incarnation that groups still count, with the nonce of its last process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     replaced: Option<(Incarnation, u64)>,
 }
@@ -152,7 +152,7 @@ struct Group {
     record: Record,
     /// The nodes that shall hold it.
     nodes: Vec<NodeId>,
-    /// The one of them that is to take over from a healthy leader. This and the following need feature version 2.
+    /// The one of them that is to take over from a healthy leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     preferred: Option<NodeId>,
     /// The target of its last move of a replica.
@@ -218,6 +218,11 @@ pub enum Command {
         group: GroupId,
         /// The nodes.
         nodes: Vec<NodeId>,
+    },
+    /// Takes an [outdated cluster](crate::control::upgrade) to a newer feature version.
+    Raise {
+        /// The version.
+        version: FeatureVersion,
     },
 }
 
@@ -360,6 +365,7 @@ impl State {
                 outcome = self.operate(*caller, *number, decision, happened);
             }
             Command::Barrier { .. } => {}
+            Command::Raise { version } => self.raise(*version, happened),
             Command::Place { group, nodes } => {
                 if let Some(group) = self.placement_mut(*group) {
                     group.replace_nodes(nodes.clone());
@@ -408,7 +414,7 @@ impl State {
     /// Returns a node's latest incarnation, if it registered with this nonce.
     #[must_use]
     pub fn registered(&self, node: NodeId, nonce: u64) -> Option<ReplicaId> {
-        let known = self.nodes.get(&node).filter(|known| known.holder == Holder::Process(nonce))?;
+        let known = self.nodes.get(&node).filter(|known| self.is_held_by(known.holder, nonce))?;
         Some(ReplicaId { node, incarnation: known.incarnation })
     }
 
@@ -578,7 +584,8 @@ impl State {
                 Outcome::Refused(Refusal::Overtaken)
             }
             Decision::Set { key, value, .. }
-                if self.takes_orders()
+                if self.rules().has_settings()
+                    && self.is_formed()
                     && let Some(order) = Order::of(key, value) =>
             {
                 match order.and_then(|order| self.execute(order, happened)) {
@@ -627,7 +634,7 @@ impl State {
     }
 
     fn store(&mut self, key: &str, value: &[u8], expected: Option<u64>) -> Result<u64, Refusal> {
-        if users::name_in(key).is_some() && self.feature_version >= FeatureVersion::V2 {
+        if users::name_in(key).is_some() && self.rules().has_settings() {
             let rules = self.keyspace.changed_user(key, value)?;
             return Ok(self.keyspace.set(key, &rules, expected)?);
         }

@@ -1,4 +1,4 @@
-//! Requests that change which nodes vote in the consistent core. They need feature version 3.
+//! Requests that change which nodes vote in the consistent core.
 //!
 //! ```text
 //! 1  The core's leader invites each new voter, which creates a store on disk and offers its number.
@@ -46,7 +46,7 @@ pub struct NextVoters {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum VoterError {
-    /// The cluster is below feature version 3.
+    /// The request cannot be decoded, or a release that is still running has refused it.
     #[error("ERR changing the core needs feature version 3; run `quorate upgrade finalize`; nothing was changed")]
     NeedsUpgrade,
     /// A new voter is down.

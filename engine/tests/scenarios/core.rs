@@ -2,6 +2,7 @@
 
 mod distance;
 mod exits;
+mod outdated;
 mod replaced;
 mod restored;
 mod slow_disks;
@@ -18,7 +19,7 @@ use quorate_engine::control::state::{Command, Hope, State};
 use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::time::Instant;
 
-use stage::{MS, SUSPICION_MS, Stage};
+use stage::{MS, SUSPICION_MS, Stage, nonce};
 
 use crate::support::{A, B, C, D};
 
@@ -36,7 +37,7 @@ fn state(stage: &Stage, node: NodeId) -> &State {
 }
 
 fn registrations(stage: &mut Stage, at: NodeId, nonces: core::ops::Range<u64>) {
-    for nonce in nonces {
+    for nonce in nonces.map(nonce) {
         stage.input(at, CoreInput::Register { node: NodeId(99), nonce, is_cache: false });
         stage.run_for(3);
     }
@@ -58,11 +59,11 @@ fn groups_are_formed_when_all_first_nodes_have_registered() {
 fn a_repeated_registration_keeps_its_incarnation_and_is_not_logged() {
     let mut stage = settled(3, 3);
     let leader = stage.leader().expect("settled");
-    stage.input(leader, CoreInput::Register { node: NodeId(99), nonce: 5, is_cache: false });
-    stage.input(leader, CoreInput::Register { node: NodeId(99), nonce: 5, is_cache: false });
+    stage.input(leader, CoreInput::Register { node: NodeId(99), nonce: nonce(5), is_cache: false });
+    stage.input(leader, CoreInput::Register { node: NodeId(99), nonce: nonce(5), is_cache: false });
     stage.run_for(50);
     let (replica, length) = (state(&stage, leader).current(NodeId(99)), stage.core(leader).applied());
-    stage.input(leader, CoreInput::Register { node: NodeId(99), nonce: 5, is_cache: false });
+    stage.input(leader, CoreInput::Register { node: NodeId(99), nonce: nonce(5), is_cache: false });
     stage.run_for(50);
     assert!(replica.is_some());
     assert_eq!((state(&stage, leader).current(NodeId(99)), stage.core(leader).applied()), (replica, length));
@@ -74,7 +75,7 @@ fn a_follower_drops_requests() {
     let mut stage = settled(3, 3);
     let follower = [A, B, C].into_iter().find(|node| Some(*node) != stage.leader()).expect("two of three");
     let before = stage.nodes[&follower].store.len();
-    stage.input(follower, CoreInput::Register { node: NodeId(99), nonce: 5, is_cache: false });
+    stage.input(follower, CoreInput::Register { node: NodeId(99), nonce: nonce(5), is_cache: false });
     stage.run_for(500);
     assert_eq!(stage.nodes[&follower].store.len(), before);
 }
@@ -264,10 +265,10 @@ fn an_isolated_leader_decides_nothing_and_is_replaced() {
     let leader = stage.leader().expect("settled");
     let others: Vec<NodeId> = [A, B, C].into_iter().filter(|node| *node != leader).collect();
     stage.isolate(leader);
-    stage.input(leader, CoreInput::Register { node: NodeId(98), nonce: 1, is_cache: false });
+    stage.input(leader, CoreInput::Register { node: NodeId(98), nonce: nonce(1), is_cache: false });
     stage.run_until("another one leads", |stage| stage.leader_among(&others).is_some());
     let successor = stage.leader_among(&others).expect("as waited for");
-    stage.input(successor, CoreInput::Register { node: NodeId(99), nonce: 1, is_cache: false });
+    stage.input(successor, CoreInput::Register { node: NodeId(99), nonce: nonce(1), is_cache: false });
     stage.run_for(200);
     assert!(state(&stage, successor).current(NodeId(99)).is_some());
     assert_eq!(state(&stage, leader).current(NodeId(98)), None, "the old leader cannot commit");

@@ -106,7 +106,7 @@ pub(crate) struct Control {
     upgrade: Upgrade,
     users: UserFeed,
     topology: TopologyFeed,
-    /// The configuration updates that wait for the cluster time, for about two seconds at most.
+    /// The configuration updates that wait for the feature version to be raised, or for the cluster time.
     held_updates: Vec<GroupNews>,
 }
 
@@ -136,7 +136,7 @@ impl Control {
             Membership::new(&env, [core.stored_founding(), registration.saved_founding()], record),
         );
         core.follow_voters(&env, &mut net, membership.members().voters());
-        let upgrade = Upgrade::new(core.state_to_restore());
+        let upgrade = Upgrade::new(&env, core.state_to_restore());
         // A core of one waits for no other node.
         core.try_form(&env, &mut net);
         Self {
@@ -191,14 +191,16 @@ impl Control {
 
     /// Reviews the cluster time, and lets the CPUs begin with their groups once there is one.
     fn follow_cluster_time(&mut self) {
+        if !self.registration.is_formed() && !self.held_updates.is_empty() {
+            self.handle_updates(Vec::new());
+        }
         if !self.registration.is_in_cluster() {
             return;
         }
         let was_settled = self.env.shared.cluster_time.is_settled();
         self.topology.tick_clock(&self.env, &mut self.net, &self.membership);
         if !was_settled && self.env.shared.cluster_time.is_settled() {
-            let updates = std::mem::take(&mut self.held_updates);
-            self.handle_updates(updates);
+            self.handle_updates(Vec::new());
         }
     }
 
@@ -230,7 +232,7 @@ impl Control {
         let timers = [
             self.net.wake_at(),
             self.core.wake_at(),
-            self.registration.wake_at(&self.core),
+            self.registration.wake_at(&self.core, &self.upgrade),
             self.members.probes.wake_at(),
             self.operations.wake_at(),
             self.events.wake_at(&self.net, &self.core),
@@ -248,7 +250,8 @@ impl Control {
         core.try_resume(env, net);
         core.follow_voters(env, net, self.membership.members().voters());
         net.redial(env, self.membership.members());
-        self.registration.tick(env, net, core);
+        self.upgrade.tick(env, net, core, &mut self.registration);
+        self.registration.tick(env, net, core, &self.upgrade);
         if self.heartbeats.tick(env, net, core, own) {
             self.topology.record_heartbeat();
             env.shared.stalls.log(env.now);
@@ -285,7 +288,6 @@ impl Control {
                 let internal = operations
                     .take_announcement(env)
                     .or_else(|| operations.take_password(env))
-                    .or_else(|| registration.take_backup_keys(env, core))
                     .or_else(|| self.upgrade.take_step())
                     .or_else(|| operations.take_zone(env))
                     .or_else(|| operations.take_machine_step(env))

@@ -10,19 +10,15 @@ pub mod disk;
 pub mod manifest;
 pub(crate) mod thread;
 
-use quorate_engine::feature::FeatureVersion;
-
 use crate::context::Shared;
 use crate::context::facts::Facts;
 
 /// Returns why a node that holds groups would not save them.
-pub(crate) fn obstacle(facts: &Facts, shared: &Shared) -> Option<&'static str> {
+pub(crate) fn obstacle(facts: &Facts, _shared: &Shared) -> Option<&'static str> {
     if facts.settings.wal_mode().is_some() {
         None
     } else if !facts.settings.saves_on_stop() {
         Some("node.save_on_stop is false")
-    } else if shared.feature_version() < FeatureVersion::V2 {
-        Some("saving needs feature version 2; see `quorate upgrade status`")
     } else {
         None
     }

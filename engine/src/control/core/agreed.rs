@@ -113,7 +113,9 @@ impl<S: EraStore> Core<S> {
                 Vec::new()
             }
             Entry::Command { command: Command::Observe { .. }, .. } => vec![Proposal::Observation],
-            Entry::Command { command: Command::Place { .. }, .. } | Entry::Birth(_) => Vec::new(),
+            Entry::Command { command: Command::Place { .. } | Command::Raise { .. }, .. } | Entry::Birth(_) => {
+                Vec::new()
+            }
         };
         if applied.has_roster_changed {
             self.outputs.push_back(CoreOutput::Roster);

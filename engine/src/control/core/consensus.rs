@@ -222,11 +222,11 @@ impl<S: Storage<Entry>> Consensus<S> {
         }
     }
 
-    /// Whether the log holds nothing at all, decided or not.
-    pub(super) fn is_empty(&self) -> bool {
+    /// Returns the index behind the last entry, decided or not.
+    pub(super) fn end(&self) -> usize {
         match self {
-            Self::Alone(alone) => alone.len == 0,
-            Self::Paxos(paxos) => paxos.node.get_accepted_idx() == 0,
+            Self::Alone(alone) => alone.len,
+            Self::Paxos(paxos) => paxos.node.get_accepted_idx(),
         }
     }
 }

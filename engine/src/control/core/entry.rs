@@ -3,6 +3,7 @@
 use omnipaxos::storage::{self, Snapshot};
 use serde::{Deserialize, Serialize};
 
+use crate::base::feature::FeatureVersion;
 use crate::control::state::{Applied, Birth, Command, State};
 
 /// An entry in the core's log.
@@ -33,6 +34,12 @@ impl storage::Entry for Entry {
 }
 
 impl Entry {
+    /// Returns the version for which a store must be [marked](super::EraStore::require) before it holds this entry, if any.
+    #[must_use]
+    pub fn required_version(&self) -> Option<FeatureVersion> {
+        if let Self::Command { command: Command::Raise { version }, .. } = self { Some(*version) } else { None }
+    }
+
     /// Applies the entry to `state`, which is `None` before bootstrap.
     ///
     /// # Panics

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::requests::Read;
 use super::{Core, CoreSettings, Entry, EraStore, Role};
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::time::Instant;
 use crate::control::detector::Detector;
@@ -83,8 +84,17 @@ impl<S: EraStore> Core<S> {
         if let Some(state) = &self.state {
             state.runs().for_each(|replica| self.detector.expect(replica, now));
         }
-        if self.consensus.is_empty() {
+        if self.consensus.end() == 0 {
             self.consensus.propose(Entry::Birth(self.settings.birth.clone()));
+        }
+    }
+
+    /// Proposes to raise the version of an [outdated cluster](crate::control::upgrade), if this node leads. It waits until its whole
+    /// log is applied, which may end in a finalization.
+    pub fn raise_version(&mut self, now: Instant) {
+        if self.is_leader() && self.consensus.end() == self.applied && self.state().is_some_and(State::is_outdated) {
+            self.consensus.propose(self.wall.stamp(now, Command::Raise { version: FeatureVersion::LATEST }));
+            self.advance(now);
         }
     }
 
@@ -111,7 +121,7 @@ impl<S: EraStore> Core<S> {
         let (Role::Leader(leadership), Some(state)) = (&mut self.role, &self.state) else { return false };
         let Leadership { planner, proposed, is_settled, awaited, .. } = &mut **leadership;
         *is_settled &= !has_changed && !planner.has_requests();
-        if !hears_majority {
+        if !hears_majority || state.is_outdated() {
             return false;
         }
         let observed = observe(state, &self.detector, now);

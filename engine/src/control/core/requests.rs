@@ -17,6 +17,7 @@ use crate::control::planner::{NotLost, Planner};
 use crate::control::record::Ask;
 use crate::control::roster::RosterError;
 use crate::control::state::{Activation, Command, Planned, RESTORE_KEY, Resumption, Saved, State};
+use crate::control::upgrade::OLDEST;
 use crate::control::voters::{VOTERS_KEY, VoterChange};
 use crate::util::flat::FlatMap;
 
@@ -43,9 +44,7 @@ impl<S: EraStore> Core<S> {
         resumption: Option<Resumption>,
     ) {
         let (Role::Leader(leadership), Some(state)) = (&mut self.role, &self.state) else { return };
-        // No log is of a version 1 cluster, whose old builds would apply the command otherwise.
-        let is_foreign = resumption.is_some() && state.is_formed() && state.required_version() < FeatureVersion::V2;
-        if is_foreign || FeatureVersion::of_nonce(nonce) < state.required_version() {
+        if state.is_outdated() || FeatureVersion::of_nonce(nonce) < state.required_version().max(OLDEST) {
             return;
         }
         if let Some(replica) = state.registered(node, nonce) {
@@ -125,6 +124,8 @@ impl<S: EraStore> Core<S> {
             Operation::AcceptLoss(_) if !is_hearing || !self.detector.knows_all(state.runs(), now) => return,
             Operation::AcceptLoss(scope) => accept_loss(state, &self.detector, scope, now).map(Decision::AcceptLoss),
             Operation::Report(events) => Ok(Decision::Report(events)),
+            // Until a new cluster has its version, a reserved key would be stored like any other. The sender retries.
+            Operation::Set { key, .. } if keyspace::is_own(&key) && !state.is_supported() => return,
             // A repetition that is in the log already must not be refused for what has changed since.
             Operation::Set { .. } if leadership.proposed.contains(&Proposal::Operation(from, number)) => return,
             Operation::Set { key, value, .. } if key == VOTERS_KEY => {

@@ -84,15 +84,15 @@ impl<S: EraStore> Core<S> {
     #[doc(hidden)]
     #[must_use]
     pub fn directory_version(&self) -> Option<(u32, u64)> {
-        let state = self.state.as_ref().filter(|state| state.has_directory())?;
+        let state = self.state.as_ref().filter(|state| state.rules().has_directory())?;
         Some((self.era.number, state.roster().version()))
     }
 
-    /// Returns the nodes of the cluster; `None` below feature version 3.
+    /// Returns the nodes of the cluster; `None` until it has a feature version.
     #[doc(hidden)]
     #[must_use]
     pub fn directory(&self) -> Option<Directory> {
-        let state = self.state.as_ref().filter(|state| state.has_directory())?;
+        let state = self.state.as_ref().filter(|state| state.rules().has_directory())?;
         Some(state.directory(self.era.number, self.era.stores.keys().copied().collect()))
     }
 
@@ -109,7 +109,7 @@ impl<S: EraStore> Core<S> {
     }
 
     fn next_voters(&mut self, now: Instant, change: VoterChange) -> Result<Ruling, Refusal> {
-        let state = self.state.as_ref().filter(|state| state.has_directory()).ok_or(VoterError::NeedsUpgrade)?;
+        let Some(state) = &self.state else { return Ok(Ruling::Wait) };
         if !self.detector.knows_all(state.runs(), now) {
             return Ok(Ruling::Wait);
         }

@@ -291,6 +291,8 @@ fn of_two_clocks_that_differ_the_leader_goes_on() {
         let (from, turns, silent) = (stage.replica(node), Vec::new(), Vec::new());
         let heartbeat = Heartbeat { from, turns, without_quorum: Vec::new(), silent, clock_ns };
         stage.detector.hear(&heartbeat, stage.now);
+        let trip = crate::control::rates::RoundTrip { sent: stage.now, remote: Instant(clock_ns), received: stage.now };
+        stage.detector.record_round_trip(from, trip);
     };
     let mut planned = Vec::new();
     for _ in 0..1_000 {

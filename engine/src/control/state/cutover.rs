@@ -17,7 +17,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Group, State};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Epoch, GroupId, Slot};
 use crate::base::slots::{SLOT_COUNT, SlotRange};
 use crate::control::balance::{Cause, Decision, Move, Notice, OrderError, Reshape, Transfer};
@@ -266,8 +265,7 @@ impl State {
     /// Drops the cutovers in progress, whose changes are gone, and skips the ids that the lost core may have given.
     pub(super) fn forget_cutovers(&mut self) {
         self.cutovers.clear();
-        let newest =
-            self.groups.last().map(Group::id).max(self.ids_from).filter(|_| self.feature_version >= FeatureVersion::V2);
+        let newest = self.groups.last().map(Group::id).max(self.ids_from);
         self.ids_from = newest.map(|id| GroupId(id.0.saturating_add(IDS_SKIPPED * self.birth.slots.partition_count())));
     }
 

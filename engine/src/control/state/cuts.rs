@@ -1,20 +1,15 @@
 //! The links that the leader of the core has found cut.
 //!
 //! The planner moves leaders away from a cut whether or not it is recorded here. The record makes those moves handovers, and
-//! explains them in the event stream. It needs feature version 4.
+//! explains them in the event stream.
 
 use super::State;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::GroupId;
 use crate::control::balance::{Cause, Decision, Move, Notice, Transfer};
 use crate::control::journal::Event;
 use crate::control::network::{Ends, cut_from};
 
 impl State {
-    pub(in crate::control) fn records_cuts(&self) -> bool {
-        self.feature_version >= FeatureVersion::V4
-    }
-
     pub(in crate::control) fn cuts(&self) -> &[Ends] {
         &self.cuts
     }

@@ -2,7 +2,7 @@
 //!
 //! A cluster that is restored from a backup first needs the backup's core keys, users among them. Any founder may send them, all
 //! in order, and the first to finish forms the groups. Nothing is served before that and later pages are ignored, so no client
-//! misses a key or sees a deleted one return. Below feature version 3 the groups are formed without waiting for the keys.
+//! misses a key or sees a deleted one return.
 //!
 //! From feature version 7, the step that forms the groups also records whether a founder has a sink. Such a cluster has never served
 //! without asking its database. A founder says so in its nonce, which earlier releases store unchanged.
@@ -48,7 +48,7 @@ struct Page {
     is_last: bool,
 }
 
-/// Returns the operations by which a founder gives the keys of its backup to the core, at least one. They need feature version 3.
+/// Returns the operations by which a founder gives the keys of its backup to the core, at least one.
 #[must_use]
 pub fn restore_operations(mut keys: &[(String, Vec<u8>)]) -> Vec<Operation> {
     let mut operations = Vec::new();
@@ -92,16 +92,15 @@ impl State {
             return;
         }
         self.feature_version = self.common_version();
-        if self.feature_version < FeatureVersion::V3 || self.founding.as_ref().is_none_or(|founding| founding.has_keys)
-        {
+        if !self.rules().restores_keys() || self.founding.as_ref().is_none_or(|founding| founding.has_keys) {
             self.record_sink_origin();
             self.form_groups();
         }
     }
 
     fn record_sink_origin(&mut self) {
-        let has_sink =
-            |node: &NodeId| matches!(self.nodes[node].holder, Holder::Process(nonce) if nonce & NONCE_HAS_SINK != 0);
+        let says_so = |nonce| FeatureVersion::of_nonce(nonce) >= FeatureVersion::V7 && nonce & NONCE_HAS_SINK != 0;
+        let has_sink = |node: &NodeId| matches!(self.nodes[node].holder, Holder::Process(nonce) if says_so(nonce));
         if self.feature_version >= FeatureVersion::V7 && self.birth.nodes.iter().any(has_sink) {
             self.keyspace.set(SINK_ORIGIN_KEY, b"new", None).expect("a short key of the cluster's own");
         }
@@ -111,7 +110,7 @@ impl State {
     /// operation number: a founder that restarts begins again.
     pub(super) fn try_restore_keys(&mut self, decision: &Decision, happened: &mut Vec<Event>) -> bool {
         let Decision::Set { key, value, .. } = decision else { return false };
-        if key != RESTORE_KEY || self.feature_version < FeatureVersion::V3 {
+        if key != RESTORE_KEY || !self.rules().restores_keys() {
             return false;
         }
         if let (Some(founding), Ok(Page { keys, is_last })) = (&mut self.founding, postcard::from_bytes(value)) {

@@ -1,4 +1,4 @@
-//! The versions of the application's [state machines](crate::machine::custom) in the core's state. Needs feature version 3.
+//! The versions of the application's [state machines](crate::machine::custom) in the core's state.
 //!
 //! Each node declares the versions that its program implements. A version becomes active when every data node has declared it:
 //! by itself for a new machine, and otherwise when an operator asks. Both are writes to reserved keys, as JSON.
@@ -12,7 +12,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
 use crate::control::operation::Operation;
 use crate::machine::custom::{ActiveVersions, Machines};
@@ -143,7 +142,7 @@ impl MachineStatus {
 }
 
 impl State {
-    /// Returns the versions of the application's state machines; `None` below feature version 3.
+    /// Returns the versions of the application's state machines; `None` until the cluster has a feature version.
     #[must_use]
     pub fn machine_status(&self) -> Option<MachineStatus> {
         let activations = self.keyspace.with_prefix(ACTIVATION_PREFIX);
@@ -151,7 +150,8 @@ impl State {
         let declared = |node| self.keyspace.get(&declaration_key(node)).and_then(|stored| parse(&stored.value));
         let nodes = self.nodes.keys().filter(|node| !self.roster.is_cache(**node));
         let nodes = nodes.map(|node| (*node, declared(*node).unwrap_or_default()));
-        (self.feature_version >= FeatureVersion::V3)
+        self.rules()
+            .has_machines()
             .then(|| MachineStatus { activations: activations.cold_collect(), nodes: nodes.cold_collect() })
     }
 

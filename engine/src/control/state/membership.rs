@@ -1,11 +1,10 @@
-//! Node ids, locations and voters in the core's state. Below feature version 3 their keys are keys like any other.
+//! Node ids, locations and voters in the core's state.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
 use crate::control::directory::{Applicants, Directory, JOIN_KEY, LOCATION_KEY, Listing, Location};
 use crate::control::journal::Event;
@@ -71,10 +70,6 @@ impl State {
         self.membership.next_stores.as_ref()
     }
 
-    pub(in crate::control) fn has_directory(&self) -> bool {
-        self.feature_version >= FeatureVersion::V3
-    }
-
     pub(in crate::control) fn location(&self, node: NodeId) -> Option<&Location> {
         self.membership.listings.get(&node).map(|listing| &listing.location)
     }
@@ -108,7 +103,7 @@ impl State {
     ) -> Option<Outcome> {
         let Decision::Set { key, value, .. } = decision else { return None };
         let result = match key.as_str() {
-            _ if !self.has_directory() => return None,
+            _ if !self.rules().has_directory() => return None,
             LOCATION_KEY => Ok(self.locate(caller, Location::decode(value)?)),
             JOIN_KEY => self.assign_id(u64::from_le_bytes(*value.first_chunk()?)),
             VOTERS_KEY => self.change_voters(postcard::from_bytes(value).ok()?, happened),

@@ -3,7 +3,6 @@
 use super::machines::declaration_key;
 use super::quorums::zone_key;
 use super::{Holder, Registered, State};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use crate::base::planted;
 use crate::control::journal::Event;
@@ -97,8 +96,7 @@ impl State {
         if is_wanted {
             let leaving = self.roster.idle().into_iter().chain([node]).collect();
             let need = self.quorum_config().write_quorum();
-            // Version 2 took a group's position for its id, which is wrong after a split, and all core nodes must decide alike.
-            let is_exact = self.feature_version >= FeatureVersion::V3;
+            let is_exact = self.rules().drains_by_id();
             let ids =
                 (0..).zip(&self.groups).map(|(position, group)| if is_exact { group.id() } else { GroupId(position) });
             let placed = ids.zip(self.placed_without(&leaving));

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::quorums::zone_key;
 use super::{Group, Hope, State};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::slots::SlotRange;
 use crate::config::GroupConfig;
@@ -64,11 +63,6 @@ impl Group {
 }
 
 impl State {
-    /// Whether every node understands orders.
-    pub(in crate::control) fn takes_orders(&self) -> bool {
-        self.feature_version >= FeatureVersion::V2 && self.is_formed()
-    }
-
     pub(in crate::control) fn is_balancing_paused(&self) -> bool {
         self.is_balancing_paused
     }
@@ -108,7 +102,7 @@ impl State {
             || self.is_draining(active.leader) == Some(true)
             || self.avoids_cut(Transfer { from: active.leader, to: config.leader });
         *kind == ChangeKind::Takeover
-            && self.feature_version >= FeatureVersion::V2
+            && self.rules().records_handovers()
             && config.leader != active.leader
             && is_planned
             && active.leader_replica().is_some_and(is_up)
@@ -206,7 +200,7 @@ impl State {
                 return groups.iter().try_for_each(|group| known(*group).map(drop)).map(|()| None);
             }
             Order::Reshape(ref reshape) => return self.check_reshape(reshape).map(|()| None),
-            Order::RecordCuts(_) if !self.records_cuts() => return Err(OrderError::Malformed),
+            Order::RecordCuts(_) if !self.rules().records_cuts() => return Err(OrderError::Malformed),
             Order::Decide(_) | Order::Pause(_) | Order::Adopt(_) | Order::RecordCuts(_) => return Ok(None),
         };
         self.check_move(&step)?;

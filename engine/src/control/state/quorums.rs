@@ -1,10 +1,8 @@
 //! N, R, W and zones in the core's state.
 //!
-//! Both are written to reserved keys of the core, so the log has no new kind of entry. Below feature version 2 nodes propose
-//! neither, and the key of the configuration is a key like any other.
+//! Both are written to reserved keys of the core, so the log has no new kind of entry.
 
 use super::State;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
 use crate::control::operation::Operation;
 use crate::control::roster::shrink;
@@ -13,7 +11,7 @@ use crate::quorum::{QuorumConfig, QuorumError, QuorumPolicy};
 const CONFIG_KEY: &str = "quorate:quorum";
 
 impl Operation {
-    /// Returns the operation that changes N, R and W. It needs feature version 2.
+    /// Returns the operation that changes N, R and W.
     #[must_use]
     pub fn configure_quorums(config: QuorumConfig) -> Self {
         Self::Set { key: CONFIG_KEY.to_owned(), value: <[u8; 4]>::from(config).into(), version: None }
@@ -41,17 +39,18 @@ impl State {
         self.quorum_config.unwrap_or_else(|| QuorumConfig::initial(self.birth.replicas, self.birth.write_quorum))
     }
 
-    /// Returns what leaders need to serve quorum requests; `None` below feature version 2.
+    /// Returns what leaders need to serve quorum requests; `None` until the cluster has a feature version.
     #[must_use]
     pub fn quorum_policy(&self) -> Option<QuorumPolicy> {
         let zone = |node: &NodeId| Some((*node, self.zone_of(*node)?));
-        (self.feature_version >= FeatureVersion::V2)
+        self.rules()
+            .has_settings()
             .then(|| QuorumPolicy::new(self.quorum_config()).with_zones(self.nodes.keys().filter_map(zone)))
     }
 
     /// If a write to the core's keys is a configuration, adopts it.
     pub(super) fn try_configure(&mut self, key: &str, value: &[u8]) -> Result<(), QuorumError> {
-        let is_config = key == CONFIG_KEY && self.feature_version >= FeatureVersion::V2;
+        let is_config = key == CONFIG_KEY && self.rules().has_settings();
         QuorumConfig::decode(value).filter(|_| is_config).map_or(Ok(()), |config| self.configure(config))
     }
 

@@ -98,7 +98,7 @@ impl State {
         if FeatureVersion::of_nonce(new) < self.feature_version {
             return None;
         }
-        let is_holder = |holder: Holder| holder == Holder::Process(old) || holder == Holder::Someone;
+        let is_holder = |holder: Holder| self.is_held_by(holder, old) || holder == Holder::Someone;
         let is_latest = match saved {
             Saved::Backup { id, floors } => {
                 self.registered(replica.node, new).is_none() && self.try_found(replica.node, id, floors)
@@ -125,15 +125,16 @@ impl State {
             let earlier = ReplicaId { incarnation: *incarnation, ..replica };
             earlier != replica && self.groups().any(|record| record.active().counts(earlier))
         };
-        replaced.into_iter().chain(last).find(is_counted).filter(|_| self.feature_version >= FeatureVersion::V2)
+        replaced.into_iter().chain(last).find(is_counted).filter(|_| self.rules().remembers_logs())
     }
 
     /// Whether a lost group is missing the process that wrote a log. Returns `true` at most once.
     fn take_missed(&mut self, replica: ReplicaId, nonce: u64) -> bool {
         let misses = |group| matches!(self.hope(group), Hope::Lost { missing } if missing.contains(&replica));
-        let is_missed = self.groups().any(|record| misses(record.active().group));
-        let node = self.nodes.get_mut(&replica.node).filter(|_| is_missed);
-        node.and_then(|node| node.replaced.take_if(|replaced| *replaced == (replica.incarnation, nonce))).is_some()
+        let is_writer = |(incarnation, last)| incarnation == replica.incarnation && self.is_same_process([last, nonce]);
+        let is_missed = self.nodes.get(&replica.node).and_then(|node| node.replaced).is_some_and(is_writer)
+            && self.groups().any(|record| misses(record.active().group));
+        self.nodes.get_mut(&replica.node).and_then(|node| node.replaced.take_if(|_| is_missed)).is_some()
     }
 
     fn keep_incarnation(&mut self, replica: ReplicaId, new: u64, happened: &mut Vec<Event>) -> ReplicaId {

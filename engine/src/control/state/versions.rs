@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use super::{Holder, State};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
+use crate::control::journal::Event;
+use crate::control::legacy::Rules;
 use crate::control::operation::Operation;
-use crate::control::upgrade::{TARGET_KEY, UpgradeStatus, VERSION_KEY, set};
+use crate::control::upgrade::{OLDEST, TARGET_KEY, UpgradeStatus, VERSION_KEY, renew, set};
 use crate::util::cold::ColdCollect;
 
 impl State {
@@ -18,6 +20,38 @@ impl State {
 
     pub(in crate::control) fn feature_version(&self) -> FeatureVersion {
         self.feature_version
+    }
+
+    pub(in crate::control) fn rules(&self) -> Rules {
+        Rules(self.feature_version)
+    }
+
+    /// Whether the cluster has a version at which this build serves. A new one has none until all its founders have registered.
+    pub(in crate::control) fn is_supported(&self) -> bool {
+        self.feature_version >= OLDEST
+    }
+
+    /// Whether the version must be raised before any process registers.
+    pub(in crate::control) fn is_outdated(&self) -> bool {
+        !self.is_supported() && (self.is_formed() || self.supported().any(|(_, version)| version < OLDEST))
+    }
+
+    /// Raises the version of an outdated cluster, whatever its registered processes support.
+    pub(super) fn raise(&mut self, version: FeatureVersion, happened: &mut Vec<Event>) {
+        if self.is_outdated() && version > self.feature_version {
+            self.feature_version = version;
+            let stored = self.keyspace.set(VERSION_KEY, version.to_string().as_bytes(), None);
+            happened.extend(stored.map(|version| Event::Stored { key: VERSION_KEY.to_owned(), version }));
+        }
+    }
+
+    /// Whether two nonces name the same process.
+    pub(super) fn is_same_process(&self, [one, other]: [u64; 2]) -> bool {
+        renew(one, self.feature_version) == renew(other, self.feature_version)
+    }
+
+    pub(super) fn is_held_by(&self, holder: Holder, nonce: u64) -> bool {
+        matches!(holder, Holder::Process(held) if self.is_same_process([held, nonce]))
     }
 
     /// Returns the version that a core store or a starting process must support.
@@ -57,7 +91,8 @@ impl State {
 
     fn supported(&self) -> impl Iterator<Item = (NodeId, FeatureVersion)> {
         self.nodes.iter().filter_map(|(node, registered)| match registered.holder {
-            Holder::Process(nonce) => Some((*node, FeatureVersion::of_nonce(nonce))),
+            // After a raise, only a build that supports the cluster's version can continue an incarnation.
+            Holder::Process(nonce) => Some((*node, FeatureVersion::of_nonce(nonce).max(self.feature_version))),
             // A restored core has dropped the nonce, so only U1 is known until the node restarts.
             Holder::Someone => Some((*node, self.feature_version)),
             Holder::Nobody => None,
@@ -74,9 +109,9 @@ mod tests {
     use super::*;
     use crate::base::slots::SlotMap;
     use crate::control::operation::{Decision, Outcome};
-    use crate::control::state::{Birth, Command};
+    use crate::control::state::{Birth, Command, Resumption, Saved};
 
-    const OLD: FeatureVersion = FeatureVersion::V1;
+    const OLD: FeatureVersion = OLDEST;
     const NEW: FeatureVersion = FeatureVersion::LATEST;
 
     fn cluster(builds: [FeatureVersion; 3]) -> State {
@@ -87,8 +122,7 @@ mod tests {
     }
 
     fn restart(state: &mut State, node: u16, build: FeatureVersion) -> bool {
-        let random = state.last_incarnation.0;
-        let nonce = if build == OLD { random } else { build.nonce(random) };
+        let nonce = build.nonce(state.last_incarnation.0);
         state.apply(&Command::Register { node: NodeId(node), nonce, is_cache: node > 3 }).registered.is_some()
     }
 
@@ -129,7 +163,6 @@ mod tests {
     #[test]
     fn an_old_build_cannot_register_after_finalization() {
         let mut state = confirmed();
-        assert!(!serde_json::to_string(&state).unwrap().contains("feature_version"), "old builds would drop it");
         let finalize = step(&state, 1).unwrap();
         assert!(log(&mut state, finalize));
         let mut reloaded: State = serde_json::from_str(&serde_json::to_string(&state).unwrap()).unwrap();
@@ -147,6 +180,36 @@ mod tests {
         assert_eq!((state.feature_version, step(&state, 1)), (OLD, None));
         restart(&mut state, 4, NEW);
         assert_eq!(step(&state, 1), Some(finalize));
+    }
+
+    #[test]
+    fn a_raise_keeps_every_incarnation_for_a_new_build_and_refuses_older_ones() {
+        for old in (2..=5).map(FeatureVersion::new) {
+            let mut state = cluster([old; 3]);
+            let [first, second] = [1, 2].map(|node| state.current(NodeId(node)).unwrap());
+            let resume = |state: &mut State, run, old, new| {
+                let command = Resumption { run, old, new, saved: Saved::All }.command();
+                state.apply(&command).registered.filter(|replica| state.has_accepted_log(*replica))
+            };
+            assert_eq!(resume(&mut state, second, old.nonce(1), old.nonce(8)), Some(second), "and is interrupted");
+            assert!(state.is_outdated());
+            state.apply(&Command::Raise { version: NEW });
+            assert_eq!((state.is_outdated(), state.required_version(), step(&state, 1)), (false, NEW, None));
+            assert!(!restart(&mut state, 3, old) && !restart(&mut state, 3, OLDEST));
+            assert_eq!(resume(&mut state, first, old.nonce(0), NEW.nonce(7)), Some(first));
+            let renewed = renew(old.nonce(8), NEW);
+            assert_eq!(resume(&mut state, second, old.nonce(1), renewed), Some(second), "a retry");
+            assert_eq!(resume(&mut state, second, renewed, NEW.nonce(9)), Some(second), "the next start");
+            assert_eq!(resume(&mut state, first, old.nonce(0), NEW.nonce(6)), None, "a copy");
+        }
+    }
+
+    #[test]
+    fn a_raise_leaves_a_cluster_that_can_be_rolled_back_as_it_is() {
+        let mut state = cluster([OLD, NEW, NEW]);
+        let before = state.clone();
+        state.apply(&Command::Raise { version: NEW });
+        assert_eq!(state, before);
     }
 
     #[test]

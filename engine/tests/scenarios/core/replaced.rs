@@ -28,7 +28,8 @@ fn replace_at(stage: &mut Stage, at: NodeId, node: NodeId) {
 }
 
 /// Whether the core registers an unknown node, which needs a majority.
-pub(super) fn decides(stage: &mut Stage, nonce: u64) -> bool {
+pub(super) fn decides(stage: &mut Stage, random: u64) -> bool {
+    let nonce = super::nonce(random);
     let unknown = NodeId(99);
     for _ in 0..100 {
         if let Some(leader) = stage.leader() {

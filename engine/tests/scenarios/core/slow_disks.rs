@@ -78,7 +78,7 @@ fn nothing_is_applied_before_a_majority_has_it_on_disk() {
         let leader = stage.leader().expect("settled");
         slow_down(&mut stage, 400);
         stage.node_mut(fast).commit_ms = Some(1);
-        stage.input(leader, CoreInput::Register { node: NEW, nonce: 1, is_cache: false });
+        stage.input(leader, CoreInput::Register { node: NEW, nonce: super::nonce(1), is_cache: false });
         stage.run_for(390);
         assert!(!is_registered(&stage), "only node {fast} has it");
         stage.run_for(30);
@@ -92,7 +92,7 @@ fn a_leader_whose_disk_hangs_is_replaced() {
     let leader = stage.leader().expect("settled");
     slow_down(&mut stage, 1);
     stage.node_mut(leader).commit_ms = Some(3_600_000);
-    stage.input(leader, CoreInput::Register { node: NEW, nonce: 1, is_cache: false });
+    stage.input(leader, CoreInput::Register { node: NEW, nonce: super::nonce(1), is_cache: false });
     stage.run_until("decided by the others", is_registered);
     assert!(stage.leader_among(&others(leader)).is_some());
 }

@@ -42,13 +42,18 @@ const RESEND_MS: u64 = 100;
 
 pub(crate) type Voter = Core<BufferedStore<MemoryStore>>;
 
+/// Returns the nonce of a process of this build.
+pub(crate) fn nonce(random: u64) -> u64 {
+    FeatureVersion::LATEST.nonce(random)
+}
+
 /// Core nodes on a simulated network.
 pub(crate) struct Stage {
     pub(crate) now: u64,
     pub(crate) random: Random,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
     core_nodes: Vec<NodeId>,
-    bootstrap: Birth,
+    pub(crate) bootstrap: Birth,
     /// The generation of each connection and whether it is up, by its ends in ascending order.
     links: BTreeMap<(NodeId, NodeId), (u64, bool)>,
     /// The round trip between any two nodes, or only between `far` and the others.
@@ -72,8 +77,6 @@ pub(crate) struct Stage {
     pub(crate) operation_count: u64,
     /// The outcome of the last [`Node::queued`] operation.
     pub(crate) outcome: Option<Outcome>,
-    /// Whether processes support the latest feature version.
-    is_current: bool,
 }
 
 /// The rule on stores that is removed to test the checks, if any.
@@ -137,7 +140,7 @@ impl Stage {
     /// Starts nodes that may all become voters, of which the first `voter_count` are.
     pub(crate) fn with_voters(voter_count: u16, node_count: u16, seed: u64) -> Self {
         let mut stage = Self::stopped(voter_count, node_count, seed);
-        (stage.core_nodes, stage.is_current) = (stage.nodes.keys().copied().collect(), true);
+        stage.core_nodes = stage.nodes.keys().copied().collect();
         (1..=node_count).for_each(|node| stage.boot(NodeId(node)));
         stage
     }
@@ -172,7 +175,6 @@ impl Stage {
             version: 0,
             operation_count: 0,
             outcome: None,
-            is_current: false,
             rules: Rules::Kept,
             store_count: u64::from(node_count),
         }
@@ -197,7 +199,7 @@ impl Stage {
 
     fn boot_as(&mut self, node: NodeId, is_restoring: bool) {
         self.event_count += 1;
-        let nonce = if self.is_current { FeatureVersion::LATEST.nonce(self.event_count) } else { self.event_count };
+        let nonce = nonce(self.event_count);
         let host = self.node_mut(node);
         (host.nonce, host.replica, host.is_mute) = (nonce, None, false);
         (host.pending, host.request_count) = (None, 0);

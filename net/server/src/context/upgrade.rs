@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use quorate_engine::control::upgrade::UpgradeStatus;
+use quorate_engine::control::upgrade::{OLDEST, UpgradeStatus};
 use quorate_engine::feature::FeatureVersion;
 
 use super::newest::Newest;
@@ -21,22 +21,29 @@ impl UpgradeView {
     }
 
     pub(crate) fn record(&self, index: u64, status: UpgradeStatus) {
-        self.raise(status.version);
+        let version = status.version.number();
+        if self.version.fetch_max(version, Ordering::Relaxed) < version && status.version >= OLDEST {
+            tracing::info!(version, "cluster feature version is active");
+        }
         self.status.record(index, status, |_| {});
     }
 
-    pub(crate) fn raise(&self, version: FeatureVersion) {
-        let version = version.number();
-        if self.version.fetch_max(version, Ordering::Relaxed) < version {
-            tracing::info!(version, "cluster feature version is active");
-        }
+    /// Returns the version at which this node serves. It serves in no cluster below [`OLDEST`].
+    pub(crate) fn version(&self) -> FeatureVersion {
+        self.reported().max(OLDEST)
     }
 
-    pub(crate) fn version(&self) -> FeatureVersion {
+    /// Returns the highest version that a voter has reported, or 1.
+    pub(crate) fn reported(&self) -> FeatureVersion {
         FeatureVersion::new(self.version.load(Ordering::Relaxed))
     }
 
-    /// Returns `None` until an upgraded core node has reported.
+    /// Whether the cluster is known to have a version at which this node serves. A new one has none until its founders have registered.
+    pub(crate) fn is_supported(&self) -> bool {
+        self.reported() >= OLDEST
+    }
+
+    /// Returns `None` until a core node has reported.
     pub(crate) fn status(&self) -> Option<UpgradeStatus> {
         self.status.read(Clone::clone)
     }

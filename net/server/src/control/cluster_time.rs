@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
@@ -33,7 +32,7 @@ struct Faults {
 
 #[derive(Default)]
 pub(super) struct ClockWatch {
-    /// `None` until the node is in a cluster at feature version 6.
+    /// `None` until the node is in a cluster.
     clock: Option<ClusterClock>,
     reviewed_at: Instant,
     /// These beacons save a starting node the wait for the next interval. A joining node gets no others, because it
@@ -61,13 +60,10 @@ impl ClockWatch {
         }
     }
 
-    /// Reviews the clock if that is due, and returns the nodes that get a beacon at once. The node must know its cluster's feature
-    /// version and members.
+    /// Reviews the clock if that is due, and returns the nodes that get a beacon at once. The node must know its cluster's members.
     pub(super) fn tick(&mut self, env: &Env, membership: &Membership) -> DueBeacons {
         let (time, nodes) = (&env.shared.cluster_time, || membership.data_nodes());
-        if env.shared.feature_version() < FeatureVersion::V6 {
-            time.settle();
-        } else if !time.is_settled() || env.now.since(self.reviewed_at) >= REVIEW_EVERY {
+        if !time.is_settled() || env.now.since(self.reviewed_at) >= REVIEW_EVERY {
             let (now, unix_ns) = clock::now_and_wall_clock_ns();
             let clock = self.clock.get_or_insert_with(|| {
                 self.due_beacons = nodes().filter(|node| *node != env.facts.node).map(|node| (node, None)).collect();

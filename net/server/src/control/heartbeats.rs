@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use quorate_engine::control::detector::Heartbeat;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 
@@ -68,7 +67,7 @@ impl Heartbeats {
             let heartbeat = Heartbeat { from, turns, without_quorum, silent, clock_ns: clock::now().0 };
             core.submit(env, net, ToCore::Heartbeat(heartbeat));
         }
-        if core.voter().is_some() && env.shared.feature_version() >= FeatureVersion::V3 {
+        if core.voter().is_some() {
             let now = clock::now();
             net.ping(now, READ_CLOCKS_EVERY, |peer| peer.replica.is_some());
             core.record_pong(own, [now.0; 2]);
@@ -78,7 +77,7 @@ impl Heartbeats {
 
     /// Sends the load to every core node, so that a new leader of the core has it already.
     pub(super) fn report_load(&mut self, env: &Env, net: &mut Network, core: &mut LocalCore, from: ReplicaId) {
-        if self.report_load_at <= env.now && env.shared.feature_version() >= FeatureVersion::V2 {
+        if self.report_load_at <= env.now {
             self.report_load_at = env.now.saturating_add(REPORT_LOAD_EVERY);
             core.submit(env, net, ToCore::Load { from, report: env.shared.exchange.load_report() });
         }

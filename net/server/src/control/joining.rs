@@ -1,4 +1,4 @@
-//! How a node joins a cluster, and finds it again. Needs feature version 3.
+//! How a node joins a cluster, and finds it again.
 //!
 //! ```text
 //!   applicant                        any member                     the core

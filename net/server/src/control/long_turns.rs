@@ -9,7 +9,6 @@
 use std::sync::atomic::Ordering;
 
 use quorate_engine::control::long_turns::{ThreadState, TurnWatch};
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::CpuId;
 use quorate_engine::time::Instant;
 
@@ -45,7 +44,7 @@ impl LongTurns {
         if self.watches.iter().any(|watch| watch.has_overslept) {
             env.shared.exchange.wake_cpus();
         }
-        if is_any_long && env.shared.feature_version() >= FeatureVersion::V4 {
+        if is_any_long {
             net.announce_long_turn();
         }
     }

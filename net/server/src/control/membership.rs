@@ -54,7 +54,7 @@ pub(super) struct Membership {
     /// 0 before the first roster.
     roster_version: u64,
     caches: CacheNodes,
-    /// `None` below feature version 3.
+    /// `None` until the cluster has a feature version.
     directory: Option<Directory>,
     /// See [`ClusterMap`].
     origin: Option<Founding>,

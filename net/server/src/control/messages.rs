@@ -19,7 +19,7 @@ use quorate_engine::control::record::{Ask, News};
 use quorate_engine::control::roster::{Doors, Unwelcome};
 use quorate_engine::control::state::{MachineStatus, Resumption, State};
 use quorate_engine::control::tolerance::Tolerance;
-use quorate_engine::control::upgrade::UpgradeStatus;
+use quorate_engine::control::upgrade::{OLDEST, UpgradeStatus};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::partition::PartitionMap;
@@ -29,7 +29,7 @@ use quorate_engine::topology::Beacon;
 use serde::{Deserialize, Serialize};
 
 use super::joining::{Application, ClusterMap, Reply};
-use super::updates::Batch;
+use super::updates::{self, Batch};
 use crate::context::discovery::Listener;
 use crate::context::exchange::survey::Activity;
 
@@ -41,7 +41,7 @@ pub(super) enum ToCore {
         nonce: u64,
         #[serde(default)]
         is_cache: bool,
-        /// The incarnation whose log it has loaded. Needs feature version 2.
+        /// The incarnation whose log it has loaded.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         resumption: Option<Resumption>,
     },
@@ -49,13 +49,13 @@ pub(super) enum ToCore {
     Heartbeat(Heartbeat),
     /// Answers [`FromCore::Ping`] with the sender's monotonic clock.
     Pong { sent_ns: u64, clock_ns: u64 },
-    /// Measures the link, also between two nodes outside the core. Needs feature version 4.
+    /// Measures the link, also between two nodes outside the core.
     Beacon(Beacon),
-    /// A CPU of the sender works through a long turn. Repeated to every node while that lasts. Needs feature version 4.
+    /// A CPU of the sender works through a long turn. Repeated to every node while that lasts.
     LongTurn,
-    /// The sender's standalone listener. Repeated to every node. Needs feature version 4.
+    /// The sender's standalone listener. Repeated to every node.
     Standalone(Listener),
-    /// The sender's [subscriptions](crate::context::subscribers), to every node. Needs feature version 5.
+    /// The sender's [subscriptions](crate::context::subscribers), to every node.
     Subscribers(String),
     /// Requests a decision about a group.
     Ask { from: ReplicaId, group: GroupId, ask: Ask },
@@ -71,15 +71,15 @@ pub(super) enum ToCore {
     },
     /// The only message of a node that is not a member yet.
     Join(Application),
-    /// From the core's leader to a member that has not connected to it. Needs feature version 3.
+    /// From the core's leader to a member that has not connected to it.
     Directory(Box<ClusterMap>),
     /// Submits an operation. A retry has the same number.
     Operate { from: ReplicaId, number: u64, operation: Operation },
-    /// The load of the sender's CPUs. Needs feature version 2.
+    /// The load of the sender's CPUs.
     Load { from: ReplicaId, report: LoadReport },
-    /// Confirms that the sender enforces the users of this index. Needs feature version 3.
+    /// Confirms that the sender enforces the users of this index.
     UsersApplied { index: u64 },
-    /// Requests the activity of all nodes, for a console. Needs feature version 3.
+    /// Requests the activity of all nodes, for a console.
     Survey,
     /// Answers [`FromCore::Survey`].
     Activity(Box<Activity>),
@@ -147,31 +147,34 @@ pub(super) enum FromCore {
         /// The upgrade status, with the index of the core's next event. Version 1 neither sends nor reads it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         upgrade: Option<(u64, UpgradeStatus)>,
-        /// N, R, W and zones, with the same index. Absent below version 2.
+        /// N, R, W and zones, with the same index.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         quorums: Option<(u64, QuorumPolicy)>,
         /// The name and rules of each user, as of the same index.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         users: Option<(u64, Vec<(String, String)>)>,
-        /// The versions of the application's state machines, with the same index. Absent below version 3.
+        /// The versions of the application's state machines, with the same index.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         machines: Option<(u64, MachineStatus)>,
-        /// The cache nodes, with the same index. Absent below version 6.
+        /// The cache nodes, with the same index.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         caches: Option<(u64, Vec<NodeId>)>,
         /// Absent below version 7.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         passwords: Option<Box<Passwords>>,
+        /// The newest version of the sender's build, while the cluster is below version 6. Earlier releases never send it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        supported: Option<FeatureVersion>,
     },
     /// Answers [`ToCore::Join`].
     Join(Reply),
-    /// The members and voters. This and the next two need feature version 3.
+    /// The members and voters.
     Directory(Box<ClusterMap>),
     /// Asks a node that is to vote for [`ToCore::Store`].
     Invitation,
     /// The failures that the cluster survives.
     Tolerance(Tolerance),
-    /// Requests a reading of the recipient's clock. Needs a build that supports feature version 3.
+    /// Requests a reading of the recipient's clock.
     Ping { sent_ns: u64 },
     /// As [`ToCore::Beacon`], from the node that has accepted the connection.
     Beacon(Beacon),
@@ -181,20 +184,20 @@ pub(super) enum FromCore {
     Standalone(Listener),
     /// As [`ToCore::Subscribers`], from the node that has accepted the connection.
     Subscribers(String),
-    /// Requests the recipient's activity. Needs feature version 3.
+    /// Requests the recipient's activity.
     Survey,
     /// Answers [`ToCore::Survey`], once for each node.
     Activity { node: NodeId, activity: Box<Activity> },
-    /// Many [`FromCore::Update`]s at once. Needs feature version 3.
+    /// The configurations of many groups.
     Updates(Batch),
-    /// A group's configuration.
+    /// A group's configuration, as release 0.1.6 sends it to a node that has just connected.
     #[serde(rename = "News")]
     Update {
         group: GroupId,
         news: Box<News>,
         /// Members that are gone, if the group cannot be led again without them.
         missing: Vec<ReplicaId>,
-        /// See [`GroupNews`]. This and the map need feature version 2.
+        /// See [`GroupNews`].
         #[serde(default, skip_serializing_if = "core::ops::Not::not")]
         is_closing: bool,
         /// The groups of its partition, if that has been split.
@@ -205,17 +208,18 @@ pub(super) enum FromCore {
 
 impl FromCore {
     pub(super) fn roster(state: &State) -> Self {
-        let (roster, index) = (state.roster(), state.journal().next());
+        let (roster, index, status) = (state.roster(), state.journal().next(), state.upgrade_status());
         Self::Roster {
             version: roster.version(),
             listeners: roster.doors().clone(),
             removed: roster.removed().iter().copied().collect(),
-            upgrade: Some((index, state.upgrade_status())),
             quorums: state.quorum_policy().map(|policy| (index, policy)),
             users: Some((index, rules_of(state))),
             machines: state.machine_status().map(|status| (index, status)),
-            caches: caches_of(state),
+            caches: Some(caches_of(state)),
             passwords: Some(state.passwords()).filter(|it| !it.is_empty()).cloned().map(Box::new),
+            supported: (status.version < OLDEST).then_some(FeatureVersion::LATEST),
+            upgrade: Some((index, status)),
         }
     }
 
@@ -224,16 +228,8 @@ impl FromCore {
         let removed = state.roster().removed().contains(&node).then_some(Self::Unwelcome(Unwelcome::Removed));
         let current = state.latest(node).map(|replica| Self::Current { replica });
         let updates = state.groups().filter_map(|record| state.news(record.active().group));
-        // Not batched: an outdated build must get as far as registering, to learn why it is refused.
-        let updates = updates.map(|update| Self::from(&GroupNews::of(state, update)));
-        removed.into_iter().chain(current).chain([Self::roster(state)]).chain(updates)
-    }
-}
-
-impl From<&GroupNews> for FromCore {
-    fn from(GroupNews { news, missing, is_closing, map }: &GroupNews) -> Self {
-        let (group, news, map) = (news.active.group, Box::new(News::clone(news)), map.as_deref().cloned());
-        Self::Update { group, news, missing: missing.to_vec(), is_closing: *is_closing, map }
+        let updates: Vec<GroupNews> = updates.map(|update| GroupNews::of(state, update)).collect();
+        removed.into_iter().chain(current).chain([Self::roster(state)]).chain(updates::messages(&updates))
     }
 }
 
@@ -263,10 +259,9 @@ pub(super) fn rules_of(state: &State) -> Vec<(String, String)> {
     users.map(|(name, stored)| (name.to_owned(), String::from_utf8_lossy(&stored.value).into())).collect()
 }
 
-/// Returns the cache nodes with the index of the core's next event, from feature version 6 on.
-pub(super) fn caches_of(state: &State) -> Option<(u64, Vec<NodeId>)> {
-    let is_sent = state.upgrade_status().version >= FeatureVersion::V6;
-    is_sent.then(|| (state.journal().next(), state.roster().caches().collect()))
+/// Returns the cache nodes with the index of the core's next event.
+pub(super) fn caches_of(state: &State) -> (u64, Vec<NodeId>) {
+    (state.journal().next(), state.roster().caches().collect())
 }
 
 pub(super) fn encode(message: &impl Serialize) -> Vec<u8> {
@@ -274,33 +269,4 @@ pub(super) fn encode(message: &impl Serialize) -> Vec<u8> {
     let mut frame = Vec::with_capacity(256);
     Control { json: &crate::json::to_string(message) }.encode(&mut frame);
     frame
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::Value;
-
-    use super::*;
-
-    #[test]
-    fn released_messages_are_read_and_written_unchanged() {
-        let releases = [
-            include_str!("../../../tests/fixtures/v1/control.ndjson"),
-            include_str!("../../../tests/fixtures/v2/control.ndjson"),
-            include_str!("../../../tests/fixtures/v3/control.ndjson"),
-            include_str!("../../../tests/fixtures/v4/control.ndjson"),
-            include_str!("../../../tests/fixtures/v5/control.ndjson"),
-        ];
-        for line in releases.into_iter().flat_map(str::lines) {
-            let written = match serde_json::from_slice::<ToCore>(line.as_bytes()) {
-                Ok(message) => crate::json::to_vec(&message),
-                Err(_) => crate::json::to_vec(&serde_json::from_slice::<FromCore>(line.as_bytes()).expect(line)),
-            };
-            let mut expected: Value = serde_json::from_str(line).unwrap();
-            if let Some(store) = expected.get_mut("Store").filter(|store| store["supported"].is_null()) {
-                store["supported"] = 1.into();
-            }
-            assert_eq!(serde_json::from_slice::<Value>(&written).unwrap(), expected);
-        }
-    }
 }

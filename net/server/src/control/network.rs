@@ -18,6 +18,7 @@ use omnipaxos::messages::Message;
 use quorate_client::wire::{AddressList, BodyLimits, FrameReader, Hello, Reject, RejectCode, Stage};
 use quorate_engine::control::core::{Era, Standing};
 use quorate_engine::control::founding::Founding;
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{CpuId, Incarnation, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
@@ -82,8 +83,8 @@ pub(super) struct Peer {
     pub(super) was_registered: bool,
     /// Whether it duplicates a live node or belongs to another cluster.
     pub(super) is_ignored: bool,
-    /// Whether its build understands the messages of feature version 3.
-    pub(super) is_current_build: bool,
+    /// The newest feature version of its build. It reports that on a link, but not in the mesh.
+    pub(super) supported: Option<FeatureVersion>,
     /// Whether it asks to join. It has no `node` then.
     pub(super) is_applicant: bool,
 }
@@ -382,15 +383,15 @@ impl Network {
         self.publish(message, |_, peer| peer.node.is_some() && !peer.is_ignored);
     }
 
-    pub(super) fn publish_to_current_builds(&mut self, message: &FromCore) {
-        self.publish(message, |_, peer| peer.is_current_build && !peer.is_ignored);
+    pub(super) fn publish_to_linked(&mut self, message: &FromCore) {
+        self.publish(message, |_, peer| peer.supported.is_some() && !peer.is_ignored);
     }
 
-    /// Sends a message that is no decision of the core to the selected nodes, if they understand feature version 3.
-    pub(super) fn send_to_current_builds(&mut self, message: &FromCore, is_recipient: impl Fn(NodeId) -> bool) {
+    /// Sends a message that is no decision of the core to the selected nodes, if they have a link to this one.
+    pub(super) fn send_to_linked(&mut self, message: &FromCore, is_recipient: impl Fn(NodeId) -> bool) {
         let mut frame = None;
         for Inbound { conn, peer, .. } in &self.inbound {
-            if peer.is_current_build && !peer.is_ignored && peer.node.is_some_and(&is_recipient) {
+            if peer.supported.is_some() && !peer.is_ignored && peer.node.is_some_and(&is_recipient) {
                 send(&mut self.outbox, *conn, frame.get_or_insert_with(|| encode(message)).as_slice());
             }
         }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate_engine::control::operation::{Operation, Outcome};
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::time::Instant;
 
 use super::env::Env;
@@ -87,20 +86,12 @@ impl Operations {
     /// Returns the next announcement of this node's addresses. Each is made once.
     pub(super) fn take_announcement(&mut self, env: &Env) -> Option<Operation> {
         // First, because it makes the core remember the addresses that the other one replaces.
-        if env.shared.feature_version() >= FeatureVersion::V3 && !std::mem::replace(&mut self.is_located, true) {
+        if env.shared.upgrade.is_supported() && !std::mem::replace(&mut self.is_located, true) {
             return Some(env.facts.location().operation());
         } else if std::mem::replace(&mut self.is_announced, true) {
             return None;
         }
-        let listeners = env.facts.settings.listen().advertised();
-        if listeners.is_none() && !self.is_located {
-            tracing::warn!(
-                node = env.facts.node.0,
-                "a listener is bound to all addresses and listen.advertise is no IP address, so below feature version 3 only \
-                 nodes that list this one in [[peers]] can reach it"
-            );
-        }
-        listeners.map(Operation::Announce)
+        env.facts.settings.listen().advertised().map(Operation::Announce)
     }
 
     /// Returns the operation that makes a cluster fault-tolerant which this node has founded by a bare start, if that is due.

@@ -10,6 +10,7 @@ use quorate_engine::control::core::Core;
 use quorate_engine::control::founding::Founding;
 use quorate_engine::control::operation::Operation;
 use quorate_engine::control::state::{Resumption, Saved, restore_operations};
+use quorate_engine::control::upgrade::renew;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::ReplicaId;
 use quorate_engine::time::Instant;
@@ -21,6 +22,7 @@ use super::local_core::LocalCore;
 use super::messages::{AcceptedLog, ToCore};
 use super::network::Network;
 use super::operations::Operations;
+use super::upgrade::Upgrade;
 use crate::context::Verdict;
 use crate::context::failure::FailureKind;
 use crate::wal::dir::{Found, LoadError, path_of};
@@ -41,13 +43,16 @@ pub(crate) struct Registration {
     retry_at: Instant,
     replica: Option<ReplicaId>,
     accepted_log: Option<AcceptedLog>,
-    /// Whether the core has formed the groups.
+    /// Whether the core has formed the groups, and has a feature version at which this build serves.
     is_formed: bool,
     /// The previous process's data, until this one is admitted.
     found: Option<Found>,
     /// Present once it is admitted.
     manifest: Option<Manifest>,
-    backup_keys: BackupKeys,
+    /// The pages of a restored backup's core keys that are still to be sent.
+    backup_pages: Option<std::vec::IntoIter<Operation>>,
+    /// Whether the core may have seen `nonce`.
+    has_asked: bool,
 }
 
 impl Registration {
@@ -85,19 +90,29 @@ impl Registration {
     }
 
     /// A bootstrapping node does not register, because it may turn out to have lost its disk.
-    pub(super) fn wake_at(&self, core: &LocalCore) -> Option<Instant> {
-        (self.replica.is_none() && !core.is_bootstrapping()).then_some(self.retry_at)
+    pub(super) fn wake_at(&self, core: &LocalCore, upgrade: &Upgrade) -> Option<Instant> {
+        (self.replica.is_none() && !core.is_bootstrapping() && upgrade.may_register()).then_some(self.retry_at)
     }
 
     pub(super) fn retry_now(&mut self, now: Instant) {
         self.retry_at = self.retry_at.min(now);
     }
 
-    pub(super) fn tick(&mut self, env: &Env, net: &mut Network, core: &mut LocalCore) {
-        if self.wake_at(core).is_some_and(|at| at <= env.now) {
+    pub(super) fn tick(&mut self, env: &Env, net: &mut Network, core: &mut LocalCore, upgrade: &Upgrade) {
+        if self.wake_at(core, upgrade).is_some_and(|at| at <= env.now) {
+            // An interrupted start of an earlier release may have left its nonce with the saved data.
+            (self.nonce, self.has_asked) = (renew(self.nonce, env.shared.feature_version()), true);
+            self.resumption.iter_mut().for_each(|resumption| resumption.new = self.nonce);
             self.retry_at = env.now.saturating_add(RETRY_EVERY);
             let is_cache = !env.facts.settings.node().cache.is_empty();
             core.submit(env, net, ToCore::Register { nonce: self.nonce, is_cache, resumption: self.resumption });
+        }
+    }
+
+    /// Leaves the saved data to an earlier release, which would otherwise register with this build's nonce.
+    pub(super) fn withdraw(&mut self) {
+        if let Some(Err(error)) = self.found.as_mut().filter(|_| !self.has_asked).map(Found::withdraw_claim) {
+            tracing::warn!(%error, "cannot update the manifest in node.data_dir");
         }
     }
 
@@ -138,6 +153,10 @@ impl Registration {
         }
     }
 
+    pub(super) fn is_formed(&self) -> bool {
+        self.is_formed
+    }
+
     pub(super) fn record_formed(&mut self) {
         self.is_formed = true;
     }
@@ -161,27 +180,20 @@ impl Registration {
         if !self.is_formed && (begins_log || (is_backup && self.accepted_log.is_some())) {
             return;
         }
-        if begins_log && env.shared.feature_version() < FeatureVersion::V2 {
-            let message = "node.durability other than \"memory\" needs feature version 2; start with \"memory\", and change it \
-                           after `quorate upgrade finalize`";
-            return env.shared.fail(FailureKind::Rejected, message);
-        }
         let saved = if mode == Some(Mode::Sync) { Saved::Acknowledged } else { Saved::Part };
         let (mut manifest, mut heir) = (Manifest::new(&env.facts, replica, self.nonce, saved), None);
         let found = self.found.take();
         match (&found, self.accepted_log) {
             (Some(found), Some(log)) => {
-                let Manifest { run: previous, stamp, starts, maps, core_keys, .. } = found.manifest().clone();
+                let Manifest { run: previous, stamp, starts, maps, .. } = found.manifest().clone();
                 match self.check_log(found, replica, log) {
                     Ok(first_operation) => operations.resume(env.now, first_operation),
                     Err(message) => return env.shared.fail(FailureKind::Rejected, message),
                 }
-                // A stop before the core's next update must save again.
-                env.shared.upgrade.raise(FeatureVersion::V2);
                 groups.restore(&maps);
                 heir = Some(Heir { is_same_incarnation: previous == replica, start: starts });
                 let stamp = if mode.is_some() { stamp } else { manifest.stamp };
-                manifest = Manifest { stamp, starts, maps, core_keys, ..manifest };
+                manifest = Manifest { stamp, starts, maps, ..manifest };
             }
             (Some(found), None) if found.is_backup() => {
                 return env.shared.fail(FailureKind::Rejected, format!("{}: {FOREIGN_BACKUP}", found.path().display()));
@@ -238,21 +250,12 @@ impl Registration {
         }
     }
 
-    /// Returns the next operation that restores core keys from a backup.
+    /// Returns the next page of a restored backup's core keys. The core forms the groups when it has the last one.
     pub(super) fn take_backup_keys(&mut self, env: &Env, core: &LocalCore) -> Option<Operation> {
-        let takes_pages = env.shared.feature_version() >= FeatureVersion::V3;
-        if let Some(found) = &self.found {
-            // Every core node is a founder and has the keys, and one sender is enough.
-            let is_sender = takes_pages && found.is_backup() && core.voter().is_some_and(Core::is_leader);
-            return if is_sender { self.backup_keys.take_page(&found.manifest().core_keys) } else { None };
-        }
-        let manifest = self.manifest.as_mut().filter(|manifest| !manifest.core_keys.is_empty())?;
-        let next = if takes_pages { None } else { self.backup_keys.take_key(&mut manifest.core_keys) };
-        if next.is_none() {
-            manifest.core_keys.clear();
-            save(env, manifest);
-        }
-        next
+        // Every core node is a founder and has the keys, and one sender is enough.
+        let is_sender = env.shared.upgrade.is_supported() && core.voter().is_some_and(Core::is_leader);
+        let keys = &self.found.as_ref().filter(|found| is_sender && found.is_backup())?.manifest().core_keys;
+        self.backup_pages.get_or_insert_with(|| restore_operations(keys).into_iter()).next()
     }
 }
 
@@ -273,28 +276,5 @@ fn take_over_files(env: &Env, found: Option<&Found>, manifest: &Manifest, is_acc
 fn save(env: &Env, manifest: &Manifest) {
     if let Some(Err(error)) = env.facts.settings.wal_mode().map(|_| manifest::store(&path_of(&env.facts), manifest)) {
         tracing::warn!(%error, "cannot update the manifest in node.data_dir");
-    }
-}
-
-/// Progress in sending the core keys of a restored backup to the core.
-#[derive(Debug, Default)]
-struct BackupKeys {
-    pages: Option<std::vec::IntoIter<Operation>>,
-    is_key_in_flight: bool,
-}
-
-impl BackupKeys {
-    /// Returns the next page. The core forms the groups when it has the last one.
-    fn take_page(&mut self, keys: &[(String, Vec<u8>)]) -> Option<Operation> {
-        self.pages.get_or_insert_with(|| restore_operations(keys).into_iter()).next()
-    }
-
-    /// For a cluster that was formed without its keys, at feature version 2. Removes the key that was sent last, and returns the
-    /// operation that stores the next one unless it exists.
-    fn take_key(&mut self, keys: &mut Vec<(String, Vec<u8>)>) -> Option<Operation> {
-        if core::mem::replace(&mut self.is_key_in_flight, true) {
-            keys.pop();
-        }
-        keys.last().cloned().map(|(key, value)| Operation::Set { key, value, version: Some(0) })
     }
 }

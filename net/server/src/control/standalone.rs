@@ -6,7 +6,6 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, NodeId};
 use quorate_engine::time::Instant;
 use tokio::sync::oneshot;
@@ -70,7 +69,7 @@ impl Announcer {
         if !is_running || env.now.since(self.served_at) > silence {
             discovery.withdraw();
         }
-        if is_running && self.is_serving && env.shared.feature_version() >= FeatureVersion::V5 {
+        if is_running && self.is_serving {
             self.served_at = env.now;
             discovery.stand(clock::wall_clock_ns() / 1_000_000);
         }
@@ -79,10 +78,8 @@ impl Announcer {
             Some(_) => Contact::Connected,
             None => Contact::Disconnected,
         });
-        if env.shared.feature_version() >= FeatureVersion::V4 {
-            for (node, _) in members.nodes().filter(|(node, _)| *node != env.facts.node) {
-                net.send_standalone(node, own.clone());
-            }
+        for (node, _) in members.nodes().filter(|(node, _)| *node != env.facts.node) {
+            net.send_standalone(node, own.clone());
         }
     }
 

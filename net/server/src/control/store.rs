@@ -12,9 +12,8 @@
 //! could break them. A running node survives a failed write by leaving the core instead: see `backend`.
 //!
 //! # Format
-//! All values are JSON. A store has format 3 until this build founds a core with it or finalizes version 2. Format 4
-//! adds the table `images` and the state's `feature_version`, writes the values of core keys as byte strings (see `encoding`), and
-//! keeps older builds from opening the file.
+//! All values are JSON. The format is the feature version that the store is marked for, plus 2, and keeps older builds from opening
+//! the file. A new store has format 3. From format 4 on there is the table `images`, and the values of core keys are byte strings.
 //!
 //! | table | key | value |
 //! |---|---|---|
@@ -134,7 +133,7 @@ pub enum StoreError {
     },
     /// It was written by another version of this program.
     #[error(
-        "{path} has format {found} but this build reads formats {FORMAT} to {FORMAT_V7}; start the version that wrote it"
+        "{path} has format {found} but this build reads formats {FORMAT} to {FORMAT_MAX}; start the version that wrote it"
     )]
     OtherFormat {
         /// The file.
@@ -238,7 +237,7 @@ impl Store {
             Self { database: Arc::new(database), path: path.into(), number: 0, fallback, failure: Arc::default() };
         let damaged = |source| StoreError::Damaged { path: path.to_owned(), source };
         let format: u32 = store.about("format").map_err(damaged)?;
-        if !(FORMAT..=FORMAT_V7).contains(&format) {
+        if !(FORMAT..=FORMAT_MAX).contains(&format) {
             return Err(StoreError::OtherFormat { path: path.to_owned(), found: format });
         }
         let (path, expected) = (path.to_owned(), identity.clone());
@@ -304,6 +303,13 @@ impl Store {
     /// Durably binds the store to one core restoration.
     pub fn set_pledge(&mut self, pledge: Pledge) {
         self.set_about("pledge", &pledge);
+    }
+
+    fn mark(&self, version: FeatureVersion) {
+        let format = format_of(version);
+        if self.must(self.about::<u32>("format")) < format {
+            self.set_about("format", &format);
+        }
     }
 
     fn set_about(&self, key: &'static str, value: &impl Serialize) {
@@ -390,14 +396,15 @@ impl Store {
 
     /// Writes all of it or nothing.
     fn write(&self, durability: Durability, ops: Vec<StorageOp<Entry>>) {
-        let is_v2 = self.must(self.about::<u32>("format")) >= FORMAT_V2;
-        let encoding = if is_v2 { Encoding::Strings } else { Encoding::Arrays };
+        ops.iter().flat_map(appended).filter_map(Entry::required_version).for_each(|version| self.mark(version));
+        let has_images = self.must(self.about::<u32>("format")) >= FORMAT_IMAGES;
+        let encoding = if has_images { Encoding::Strings } else { Encoding::Arrays };
         self.commit(|transaction| {
             transaction.set_durability(durability)?;
             let mut registers = transaction.open_table(REGISTERS)?;
             let mut log = transaction.open_table(LOG)?;
             for op in ops {
-                if is_v2 && let StorageOp::SetSnapshot(image) = &op {
+                if has_images && let StorageOp::SetSnapshot(image) = &op {
                     registers.remove(IMAGE)?;
                     transaction.delete_table(IMAGES)?;
                     if let Some(image) = image {
@@ -428,18 +435,7 @@ impl Store {
 
 impl EraStore for Store {
     fn require(&mut self, version: FeatureVersion) {
-        let format = match version {
-            FeatureVersion::V1 => FORMAT,
-            FeatureVersion::V2 => FORMAT_V2,
-            FeatureVersion::V3 => FORMAT_V3,
-            FeatureVersion::V4 => FORMAT_V4,
-            FeatureVersion::V5 => FORMAT_V5,
-            FeatureVersion::V6 => FORMAT_V6,
-            _ => FORMAT_V7,
-        };
-        if self.must(self.about::<u32>("format")) < format {
-            self.set_about("format", &format);
-        }
+        self.mark(version);
     }
 
     fn begin_era(&mut self, era: &Era) {
@@ -572,6 +568,10 @@ pub fn store_path(settings: &Settings) -> PathBuf {
     settings.node().data_dir.join("core.redb")
 }
 
+const fn format_of(version: FeatureVersion) -> u32 {
+    version.number() as u32 + 2
+}
+
 type Values = TableDefinition<'static, &'static str, &'static [u8]>;
 
 /// Commits `write` in two phases.
@@ -607,6 +607,14 @@ fn perform(
         StorageOp::SetStopsign(stop_sign) => set(registers, STOP, stop_sign)?,
     }
     Ok(())
+}
+
+fn appended(op: &StorageOp<Entry>) -> &[Entry] {
+    match op {
+        StorageOp::AppendEntry(entry) => std::slice::from_ref(entry),
+        StorageOp::AppendEntries(entries) | StorageOp::AppendOnPrefix(_, entries) => entries,
+        _ => &[],
+    }
 }
 
 /// Appends behind the last entry, or, if there is none, behind the image.
@@ -688,20 +696,11 @@ const COMPACTED: &str = "compacted";
 const IMAGE: &str = "image";
 const STOP: &str = "stop";
 const REGISTER_KEYS: [&str; 6] = [PROMISE, ACCEPTED, DECIDED, COMPACTED, IMAGE, STOP];
-/// The format at feature version 1, and of a new store.
+/// The format of a new store.
 const FORMAT: u32 = 3;
-/// The format at feature version 2.
-const FORMAT_V2: u32 = 4;
-/// The format at feature version 3. It has the same tables, but entries that older builds would misapply.
-const FORMAT_V3: u32 = 5;
-/// The format at feature version 4. Only the number differs, which keeps older builds from voting.
-const FORMAT_V4: u32 = 6;
-/// The format at feature version 5. Again only the number differs.
-const FORMAT_V5: u32 = 7;
-/// The format at feature version 6, which also differs only in its number.
-const FORMAT_V6: u32 = 8;
-/// The format at feature version 7.
-const FORMAT_V7: u32 = 9;
+/// The first format with the table `images`.
+const FORMAT_IMAGES: u32 = 4;
+const FORMAT_MAX: u32 = format_of(FeatureVersion::LATEST);
 /// What is kept in memory of the file: the log is short, and read when the process starts.
 const CACHE_BYTES: usize = 1 << 20;
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
@@ -28,7 +27,7 @@ pub(super) struct SubscriberFeed {
 
 impl SubscriberFeed {
     pub(super) fn tick(&mut self, env: &Env, net: &mut Network, members: &Members) {
-        if env.now < self.due_at || env.shared.feature_version() < FeatureVersion::V5 {
+        if env.now < self.due_at {
             return;
         }
         self.due_at = env.now.saturating_add(INTERVAL);

@@ -16,7 +16,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_engine::control::balance::Progress;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
@@ -62,10 +61,7 @@ impl Surveyor {
         self.activities.retain(|node, _| opened_at.is_some() && members.contains(*node));
         let opened_at = opened_at.unwrap_or(env.now);
         self.requests = Some((opened_at, env.now));
-        let can_ask = can_ask(env);
-        if can_ask {
-            net.send_to_core(&ToCore::Survey);
-        }
+        net.send_to_core(&ToCore::Survey);
         self.ask_peers(env, net, core);
         let activities = self.activities.iter();
         // The console may have given up.
@@ -73,7 +69,7 @@ impl Surveyor {
             members: members.clone(),
             groups: groups.latest().cloned().collect(),
             activities: activities.map(|(node, (it, at))| (*node, (Arc::clone(it), env.now.since(*at)))).collect(),
-            asked_for: if can_ask { env.now.since(opened_at) } else { Duration::ZERO },
+            asked_for: env.now.since(opened_at),
         });
     }
 
@@ -87,7 +83,7 @@ impl Surveyor {
     pub(super) fn relay(&mut self, env: &Env, net: &mut Network, node: NodeId, activity: Box<Activity>) {
         self.watchers.retain(|_, asked_at| env.now.since(*asked_at) <= OPEN_FOR);
         let is_watching = |to: NodeId| to != node && self.watchers.contains_key(&to);
-        net.send_to_current_builds(&FromCore::Activity { node, activity: activity.clone() }, is_watching);
+        net.send_to_linked(&FromCore::Activity { node, activity: activity.clone() }, is_watching);
         self.record(env, node, *activity);
     }
 
@@ -119,14 +115,14 @@ impl Surveyor {
             moves: self.moves(env, core),
         });
         self.relay(env, net, env.facts.node, activity.clone());
-        can_ask(env).then_some(ToCore::Activity(activity))
+        Some(ToCore::Activity(activity))
     }
 
     /// Asks the nodes that are connected to this one, which are all if it votes, and reports.
     fn ask_peers(&mut self, env: &Env, net: &mut Network, core: &LocalCore) {
-        if self.ask_at <= env.now && can_ask(env) {
+        if self.ask_at <= env.now {
             self.ask_at = env.now.saturating_add(ROUND_MIN);
-            net.send_to_current_builds(&FromCore::Survey, |_| true);
+            net.send_to_linked(&FromCore::Survey, |_| true);
         }
         if let Some(report) = self.take_report(env, net, core) {
             net.send_to_core(&report);
@@ -143,10 +139,6 @@ impl Surveyor {
         });
         Some(progress.clone())
     }
-}
-
-fn can_ask(env: &Env) -> bool {
-    env.shared.feature_version() >= FeatureVersion::V3
 }
 
 fn counters(env: &Env) -> NodeCounters {
@@ -171,7 +163,7 @@ fn counters(env: &Env) -> NodeCounters {
         sink_trouble: env.shared.sink_queue.as_ref().and_then(SinkQueue::trouble),
         clients: env.shared.clients.len(),
         frozen_instances: env.shared.sum(|counters| &counters.frozen_instances),
-        stalls: if env.shared.feature_version() >= FeatureVersion::V6 { stalls(env) } else { Vec::new() },
+        stalls: stalls(env),
     }
 }
 

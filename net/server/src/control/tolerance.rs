@@ -39,7 +39,7 @@ impl ToleranceFeed {
         if self.inputs.as_ref() != Some(&inputs) {
             let tolerance = Tolerance::of(state, &inputs.1);
             if core.is_leader() && core.directory_version().is_some() {
-                net.send_to_current_builds(&FromCore::Tolerance(tolerance.clone()), |_| true);
+                net.send_to_linked(&FromCore::Tolerance(tolerance.clone()), |_| true);
             }
             env.shared.exchange.set_tolerance(tolerance);
             self.inputs = Some(inputs);

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
 use quorate_engine::topology::{Beacon, Monitor};
@@ -18,9 +17,6 @@ use super::network::Network;
 use crate::context::members::Members;
 use crate::io::clock;
 use crate::io::transport::{AnyTransport, Close, Watchdog, shortest_round_trip};
-
-/// How often round trips are measured while there are no beacons.
-const PING_EVERY: Duration = Duration::from_millis(250);
 
 pub(super) struct TopologyFeed {
     monitor: Monitor,
@@ -116,18 +112,12 @@ impl TopologyFeed {
             }
         }
         let memory = self.memory.end_interval(env, |node| net.conn_to(node).is_some());
-        let (version, (now, unix_ns)) = (env.shared.feature_version(), clock::now_and_wall_clock_ns());
-        if version < FeatureVersion::V3 {
-            // A core that has not formed knows no version, and its elections need the round trip, also through a proxy.
-            net.ping(now, PING_EVERY, |peer| peer.is_current_build && !peer.is_ignored);
+        let (now, unix_ns) = clock::now_and_wall_clock_ns();
+        env.shared.network.take_unanswered().iter().for_each(|node| self.monitor.record_drop(*node));
+        // Until a voter has reported, this node knows neither its cluster's identity nor its members.
+        if env.shared.upgrade.is_supported() {
+            net.follow_mesh(env, members);
         }
-        if version < FeatureVersion::V4 {
-            return self.monitor.end_interval_without_beacons(now, |node| net.conn_to(node).is_some());
-        }
-        if version >= FeatureVersion::V5 {
-            env.shared.network.take_unanswered().iter().for_each(|node| self.monitor.record_drop(*node));
-        }
-        net.follow_mesh(env, members);
         for (node, mut beacon) in self.monitor.end_interval(now, env.shared.network.own_drops()) {
             (beacon.memory, beacon.clock) = (memory, self.clock.report(node, now, unix_ns));
             net.send_beacon(node, beacon);

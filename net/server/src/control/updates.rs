@@ -1,4 +1,4 @@
-//! Encodes configuration updates, from feature version 3 on in batches.
+//! Encodes configuration updates in batches.
 //!
 //! Every core node sends every update to every node, so decoding them is most of what a recovery costs a control thread. A batch is
 //! therefore binary: postcard, in base64 because control frames are JSON. The order of the fields of [`Update`] and of the types in it
@@ -7,7 +7,6 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate_engine::control::record::News;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::ReplicaId;
 use quorate_engine::partition::PartitionMap;
 use quorate_engine::router::GroupNews;
@@ -24,11 +23,8 @@ pub(super) struct Batch(pub(super) Vec<GroupNews>);
 
 type Update = (News, Vec<ReplicaId>, bool, Option<PartitionMap>);
 
-/// Returns the messages that carry `updates` in a cluster of this feature version.
-pub(super) fn messages(updates: &[GroupNews], version: FeatureVersion) -> Vec<FromCore> {
-    if version < FeatureVersion::V3 {
-        return updates.iter().map(FromCore::from).collect();
-    }
+/// Returns the messages that carry `updates`.
+pub(super) fn messages(updates: &[GroupNews]) -> Vec<FromCore> {
     updates.chunks(BATCH_LEN_MAX).map(|batch| FromCore::Updates(Batch(batch.to_vec()))).collect()
 }
 
@@ -83,9 +79,9 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_keeps_its_format_and_is_sent_only_from_version_3_on() {
+    fn a_batch_keeps_its_format() {
         let Ok(FromCore::Updates(Batch(updates))) = read(&BATCH.concat()) else { panic!() };
-        assert_eq!(written(&messages(&updates, FeatureVersion::V3)), json!([frame(&BATCH.concat())]));
+        assert_eq!(written(&messages(&updates)), json!([frame(&BATCH.concat())]));
         let replica = |node, incarnation| json!({ "node": node, "incarnation": incarnation });
         let config = |epoch| {
             json!({
@@ -97,8 +93,11 @@ mod tests {
         let news = json!({ "version": 9, "active": config(4), "pending": pending, "learners": [replica(2, 8)] });
         let map = json!([{ "group": 64, "slots": [0, 99], "origin": { "sources": [[0, 3]], "loss_gen": 0 } }]);
         let single = json!({ "group": 64, "news": news, "missing": [replica(3, 6)], "is_closing": true, "map": map });
-        assert_eq!(written(&messages(&updates, FeatureVersion::V2)), json!([{ "News": single }]));
-        assert_eq!(messages(&vec![updates[0].clone(); 1024], FeatureVersion::V3).len(), 4);
+        let single = serde_json::from_slice(json!({ "News": single }).to_string().as_bytes());
+        let Ok(FromCore::Update { news, missing, is_closing, map, .. }) = single else { panic!("{single:?}") };
+        let single = GroupNews { news: news.into(), missing: missing.into(), is_closing, map: map.map(Into::into) };
+        assert_eq!(written(&messages(&[single])), written(&messages(&updates)), "as release 0.1.6 sends it alone");
+        assert_eq!(messages(&vec![updates[0].clone(); 1024]).len(), 4);
     }
 
     #[test]

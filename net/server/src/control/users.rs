@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use quorate_engine::control::passwords::Digest;
 use quorate_engine::control::state::State;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
 
@@ -56,7 +55,7 @@ impl UserFeed {
             env.shared.security.keyring().record(passwords);
             record(env, self.index, &rules_of(state));
         }
-        if have_rights_changed && env.shared.feature_version() >= FeatureVersion::V3 {
+        if have_rights_changed {
             let timeout = CONFIRM_WITHIN.min(env.facts.settings.limits().request_timeout / 2);
             self.barrier.record_change(self.index, env.now.saturating_add(timeout));
         }
@@ -67,7 +66,7 @@ impl UserFeed {
     /// Reports to the core which users this node enforces.
     pub(super) fn confirm(&mut self, env: &Env, net: &mut Network) {
         let index = env.shared.users.index();
-        if index != self.confirmed && env.shared.feature_version() >= FeatureVersion::V3 {
+        if index != self.confirmed {
             self.confirmed = index;
             net.send_to_core(&ToCore::UsersApplied { index });
         }

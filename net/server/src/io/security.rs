@@ -37,7 +37,6 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use quorate_client::TlsError;
 use quorate_client::wire::{Reject, RejectCode};
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
 use ring::hmac;
@@ -89,8 +88,8 @@ pub struct Security {
     protection: Protection,
     secret: Option<hmac::Key>,
     keyring: Keyring,
-    /// Whether every node of the cluster can prove the secret inside TLS. Relaxed: it guards no other memory.
-    is_upgraded: AtomicBool,
+    /// Whether a node was refused because its release cannot prove the secret inside TLS. Relaxed: it guards no other memory.
+    has_refused_old_release: AtomicBool,
     credentials: RwLock<Option<Credentials>>,
     /// The weakest method that has failed with a node, and until when it is skipped.
     failed: Mutex<HashMap<NodeId, (Method, Instant)>>,
@@ -111,7 +110,7 @@ impl Security {
             secret: protection.secret.as_ref().map(key),
             protection,
             keyring: Keyring::new(settings),
-            is_upgraded: AtomicBool::new(false),
+            has_refused_old_release: AtomicBool::new(false),
             credentials: RwLock::default(),
             failed: Mutex::default(),
             challengers: Mutex::default(),
@@ -158,8 +157,8 @@ impl Security {
         Ok(true)
     }
 
-    pub(crate) fn record_version(&self, version: FeatureVersion) {
-        self.is_upgraded.store(version >= FeatureVersion::V3, Ordering::Relaxed);
+    pub(crate) fn has_refused_old_release(&self) -> bool {
+        self.has_refused_old_release.load(Ordering::Relaxed)
     }
 
     /// Returns the layer for a connection that `listener` has accepted, if it needs one.
@@ -239,11 +238,6 @@ impl Security {
             self.failure_counts[index].fetch_add(1, Ordering::Relaxed);
         }
         self.warn(from, format!("handshake failed on the {port} port: {why}"));
-    }
-
-    /// Whether a node is refused whose release cannot prove the secret inside TLS.
-    fn refuses_old_releases(&self) -> bool {
-        self.protection.is_secret_required && self.is_upgraded.load(Ordering::Relaxed)
     }
 
     fn warn(&self, from: &dyn std::fmt::Display, text: String) {

@@ -49,6 +49,8 @@ pub struct Found {
     manifest: Manifest,
     /// Whether a CPU has dropped a damaged batch. Relaxed: it is read after all CPUs have reported through a channel.
     is_damaged: Arc<AtomicBool>,
+    /// Whether this process has drawn the manifest's `next_nonce`.
+    is_own_claim: bool,
 }
 
 pub(crate) fn path_of(facts: &Facts) -> PathBuf {
@@ -66,7 +68,7 @@ impl WalDir {
         let mut dir = Self { path: path.to_owned(), lock: None };
         let manifest = dir.lock().map_err(WalError::from).and_then(|()| manifest::load(path));
         let manifest = manifest.map_err(|error| LoadError::new(path, path, &error))?;
-        Ok((dir, Found { path: path.to_owned(), manifest, is_damaged: Arc::default() }))
+        Ok((dir, Found { path: path.to_owned(), manifest, is_damaged: Arc::default(), is_own_claim: false }))
     }
 
     pub fn path(&self) -> &Path {
@@ -104,7 +106,7 @@ impl WalDir {
             let remedy = format!("correct the configuration, or delete {} and restore again", self.path.display());
             return Err(LoadError { path, problem, remedy });
         }
-        Ok(Some(Found { path: self.path.clone(), manifest, is_damaged: Arc::default() }))
+        Ok(Some(Found { path: self.path.clone(), manifest, is_damaged: Arc::default(), is_own_claim: false }))
     }
 
     /// Creates the directory, and keeps other processes out of it until this one ends.
@@ -244,14 +246,23 @@ impl Found {
     /// the directory that was made before does not.
     pub(crate) fn claim(&mut self, random: u64) -> Result<Resumption, LoadError> {
         self.manifest.saved = self.saved();
-        let is_new = self.manifest.next_nonce.is_none();
+        self.is_own_claim = self.manifest.next_nonce.is_none();
         let new = *self.manifest.next_nonce.get_or_insert(FeatureVersion::LATEST.nonce(random));
-        if is_new {
+        if self.is_own_claim {
             self.manifest.starts += 1;
             let stored = manifest::store(&self.path, &self.manifest);
             stored.map_err(|error| self.error(&self.path.join(manifest::NAME), &error.into()))?;
         }
         Ok(Resumption { run: self.manifest.run, old: self.manifest.nonce, new, saved: self.manifest.saved })
+    }
+
+    /// Takes back a claim that the core has never seen.
+    pub(crate) fn withdraw_claim(&mut self) -> io::Result<()> {
+        if !std::mem::take(&mut self.is_own_claim) {
+            return Ok(());
+        }
+        (self.manifest.next_nonce, self.manifest.starts) = (None, self.manifest.starts - 1);
+        manifest::store(&self.path, &self.manifest)
     }
 
     /// Whether a founder of a new cluster has restored them from a backup.

@@ -39,7 +39,7 @@ pub(in crate::cli) fn run(command: &Command) -> Result<Exit, Failure> {
 }
 
 fn finalize(endpoint: &Door) -> Result<UpgradeStatus, Failure> {
-    request(endpoint, &[b"UPGRADE", b"FINALIZE"])?;
+    ask(endpoint, &[b"UPGRADE", b"FINALIZE"])?;
     let deadline = Instant::now() + FINALIZE_TIMEOUT;
     while Instant::now() < deadline {
         let status = status(endpoint)?;
@@ -52,22 +52,9 @@ fn finalize(endpoint: &Door) -> Result<UpgradeStatus, Failure> {
 }
 
 fn status(endpoint: &Door) -> Result<UpgradeStatus, Failure> {
-    let json = request(endpoint, &[b"UPGRADE", b"STATUS", b"JSON"])?;
+    let json = ask(endpoint, &[b"UPGRADE", b"STATUS", b"JSON"])?.text();
     serde_json::from_slice(json.as_bytes())
         .map_err(|error| Failure::new(Exit::Failed, anyhow!("cannot read the reply to UPGRADE STATUS: {error}")))
-}
-
-fn request(endpoint: &Door, args: &[&[u8]]) -> Result<String, Failure> {
-    match ask(endpoint, args) {
-        Err(failure) if failure.to_string().contains("unknown command") => Err(Failure::new(
-            Exit::Failed,
-            anyhow!(
-                "{} runs a release with feature version 1; upgrade it or --connect to an upgraded node",
-                endpoint.address()
-            ),
-        )),
-        reply => Ok(reply?.text()),
-    }
 }
 
 fn describe(status: &UpgradeStatus) -> String {

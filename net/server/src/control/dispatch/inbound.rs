@@ -90,9 +90,24 @@ impl Control {
 
     fn handle_pong(&mut self, index: usize, from: NodeId, [sent_ns, clock_ns]: [u64; 2]) {
         self.topology.record_pong(from, sent_ns);
-        if self.env.shared.feature_version() >= FeatureVersion::V3 {
-            self.core.record_pong(self.net.peer(index).replica, [sent_ns, clock_ns]);
+        self.core.record_pong(self.net.peer(index).replica, [sent_ns, clock_ns]);
+    }
+
+    /// Handles the first message of a node that has linked to this voter. It lacks the events from index `next` on.
+    fn handle_link(&mut self, index: usize, from: NodeId, next: u64, supported: FeatureVersion) -> Next {
+        let Self { env, net, core, .. } = self;
+        check_peer(env, net, core, index);
+        let is_ignored = net.peer(index).is_ignored;
+        if !is_ignored && !self.upgrade.admit(from, supported) {
+            return Next::Close;
         }
+        if let Some(cluster) = self.membership.cluster().filter(|_| !is_ignored) {
+            net.reply(index, &FromCore::Directory(Box::new(cluster)));
+            self.members.tolerance.repeat();
+        }
+        (net.peer(index).supported, net.peer(index).next_event) = (Some(supported), Some(next));
+        self.publish_events();
+        Next::Continue
     }
 
     fn handle_to_core(&mut self, index: usize, from: NodeId, message: ToCore) -> Next {
@@ -101,6 +116,8 @@ impl Control {
             _ if message.sender().is_some_and(|sender| sender.node != from) => {
                 tracing::warn!(node = from.0, "dropped a control message that names another node as its sender");
             }
+            // The required version may have risen since the node connected.
+            _ if net.peer(index).supported.is_some_and(|version| !upgrade.admit(from, version)) => return Next::Close,
             ToCore::Register { nonce, .. } if !upgrade.admit(from, FeatureVersion::of_nonce(nonce)) => {
                 return Next::Close;
             }
@@ -133,18 +150,7 @@ impl Control {
             ToCore::Directory(cluster) => self.handle_directory(*cluster),
             ToCore::Events { next, founding, supported } => {
                 net.peer(index).founding = founding;
-                net.peer(index).is_current_build = supported >= Some(FeatureVersion::V3);
-                check_peer(env, net, core, index);
-                if let Some(cluster) = self
-                    .membership
-                    .cluster()
-                    .filter(|_| net.peer(index).is_current_build && !net.peer(index).is_ignored)
-                {
-                    net.reply(index, &FromCore::Directory(Box::new(cluster)));
-                    self.members.tolerance.repeat();
-                }
-                net.peer(index).next_event = Some(next);
-                self.publish_events();
+                return self.handle_link(index, from, next, supported.unwrap_or_default());
             }
             ToCore::UsersApplied { index } => self.users.record_applied(from, index),
             ToCore::Survey => self.members.surveyor.handle_survey(env, net, core, from),

@@ -149,13 +149,25 @@ impl Control {
                 }
             }
             FromCore::Unwelcome(why) => env.shared.fail(FailureKind::Rejected, why.to_string()),
-            FromCore::Roster { version, listeners, removed, upgrade, quorums, users, machines, caches, passwords } => {
+            FromCore::Roster {
+                version,
+                listeners,
+                removed,
+                upgrade,
+                quorums,
+                users,
+                machines,
+                caches,
+                passwords,
+                supported,
+            } => {
                 // Before the users, whose index confirms both.
                 passwords.into_iter().for_each(|report| env.shared.security.keyring().record(&report));
                 if let Some((index, rules)) = users {
                     users::record(env, index, &rules);
                 }
-                upgrade::record(env, upgrade, quorums, machines);
+                upgrade::record(env, quorums, machines);
+                self.upgrade.handle_status(env, upgrade, supported);
                 registration.check_machines(env);
                 membership.record_roster(env, version, &listeners, &removed);
                 membership.record_caches(caches);
@@ -186,11 +198,19 @@ impl Control {
     pub(in crate::control) fn handle_updates(&mut self, mut updates: Vec<GroupNews>) {
         let Self { env, registration, groups, .. } = self;
         if !updates.is_empty() {
+            self.upgrade.record_groups();
+        }
+        // No CPU learns of the groups of an outdated cluster.
+        if !env.shared.upgrade.is_supported() {
+            return self.held_updates.append(&mut updates);
+        }
+        updates.splice(..0, self.held_updates.drain(..));
+        if !updates.is_empty() {
             registration.record_formed();
         }
         // A group may lead as soon as a CPU has both its update and the incarnation, so the later of them waits.
         if registration.is_admitted() && !env.shared.cluster_time.is_settled() {
-            return self.held_updates.append(&mut updates);
+            return self.held_updates = updates;
         }
         registration.try_admit(env, self.membership.founding(), groups, &mut self.operations);
         updates.retain(|update| groups.record(update));
@@ -213,7 +233,7 @@ impl Control {
 
     pub(super) fn publish_directory(&mut self) {
         if let Some(cluster) = self.membership.cluster() {
-            self.net.publish_to_current_builds(&FromCore::Directory(Box::new(cluster)));
+            self.net.publish_to_linked(&FromCore::Directory(Box::new(cluster)));
         }
     }
 

@@ -77,7 +77,7 @@ impl Control {
         }
         if self.upgrade.publish(&self.env, &mut self.net, &self.core) {
             self.registration.check_machines(&self.env);
-            self.membership.record_caches(self.core.state().and_then(caches_of));
+            self.membership.record_caches(self.core.state().map(caches_of));
         }
         if let Some(core) =
             self.core.voter().filter(|core| core.directory_version() > self.membership.directory_version())
@@ -111,7 +111,7 @@ impl Control {
     fn publish_updates(&mut self, batch: Vec<News>) {
         let Some(state) = self.core.state() else { return };
         let batch: Vec<GroupNews> = batch.into_iter().map(|news| GroupNews::of(state, news)).collect();
-        updates::messages(&batch, self.env.shared.feature_version()).iter().for_each(|it| self.net.broadcast(it));
+        updates::messages(&batch).iter().for_each(|it| self.net.broadcast(it));
         self.handle_updates(batch);
     }
 

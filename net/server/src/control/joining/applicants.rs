@@ -9,7 +9,6 @@ use std::time::Duration;
 use quorate_client::wire::{Hello, Role};
 use quorate_engine::control::directory::{self, Directory};
 use quorate_engine::control::operation::Outcome;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 
 use super::{Application, ClusterMap, Reply, Step};
@@ -18,8 +17,6 @@ use crate::control::env::Env;
 use crate::io::transport::ConnId;
 
 const CORE_TIMEOUT: Duration = Duration::from_millis(1500);
-pub(super) const NEEDS_UPGRADE: &str =
-    "joining needs feature version 3; upgrade every node, and run `quorate upgrade finalize`";
 const NO_CORE: &str = "it reaches no majority of the consistent core; see `quorate status` there";
 
 /// The applicants that wait for an id from the core.
@@ -40,9 +37,7 @@ impl Applicants {
         (conn, application): (ConnId, &Application),
     ) -> Option<Reply> {
         let Some(cluster) = cluster else {
-            let is_old = env.shared.upgrade.status().is_some_and(|status| status.version == FeatureVersion::V2);
-            let later = format!("the cluster is not ready; if it is being upgraded: {NEEDS_UPGRADE}");
-            return Some(if is_old { Reply::Refused(NEEDS_UPGRADE.to_owned()) } else { Reply::Later(later) });
+            return Some(Reply::Later("the cluster is not ready; see `quorate status` there".to_owned()));
         };
         match (identify(env, &cluster.directory, application), application.step) {
             (_, Step::Inquire) => Some(accept(env, cluster, None)),

@@ -1,7 +1,7 @@
 //! Follows changes of the core's voters.
 
 use quorate_engine::control::core::{EraStore as _, Place, Standing};
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::control::upgrade::OLDEST;
 use quorate_engine::ids::NodeId;
 
 use super::{LocalCore, RESUME_EVERY, Role};
@@ -69,6 +69,6 @@ fn open_or_create(env: &Env) -> Result<Store, StoreError> {
     crate::io::private_file::create_dir(dir).map_err(|source| StoreError::Io { path: dir.clone(), source })?;
     let mut store = Store::open(&path, &identity)?.map_or_else(|| Store::create(&path, &identity, Use::Join), Ok)?;
     store.survive_write_failures();
-    store.require(FeatureVersion::V3);
+    store.require(OLDEST);
     Ok(store)
 }

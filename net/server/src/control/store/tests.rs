@@ -135,11 +135,11 @@ fn an_image_takes_the_place_of_a_log_that_ends_before_it() {
 }
 
 #[test]
-fn a_store_keeps_its_image_across_the_change_to_format_4_and_moves_it_with_the_next() {
+fn a_store_keeps_its_image_when_it_is_marked_and_moves_it_with_the_next() {
     let folder = Folder::new("images");
     let mut store = filled(&folder.file());
     let before = content(&store);
-    store.require(FeatureVersion::V2);
+    store.require(FeatureVersion::V6);
     assert_eq!(content(&store), before);
     let newer = image(&[birth(), entry(40)]);
     store.set_snapshot(Some(newer.clone())).expect("written");
@@ -147,6 +147,17 @@ fn a_store_keeps_its_image_across_the_change_to_format_4_and_moves_it_with_the_n
     let store = open(&folder.file());
     assert!(store.register::<Image>(IMAGE).expect("readable").is_none());
     assert_eq!(content(&store), Content { image: Some(newer), ..before });
+}
+
+#[test]
+fn a_store_that_holds_a_raise_is_marked_even_if_that_is_undecided() {
+    let folder = Folder::new("raise");
+    let mut store = filled(&folder.file());
+    assert_eq!(store.about::<u32>("format").expect("readable"), FORMAT);
+    let command = Command::Raise { version: FeatureVersion::LATEST };
+    store.append_entries(vec![Entry::Command { at_ms: 0, command }]).expect("written");
+    drop(store);
+    assert_eq!(open(&folder.file()).about::<u32>("format").expect("readable"), FORMAT_MAX);
 }
 
 /// Whatever the store held of an earlier era is gone, and the next one is whole.
@@ -242,7 +253,7 @@ fn a_store_of_another_version_is_refused_whatever_else_it_holds() {
     let folder = Folder::new("later");
     drop(filled(&folder.file()));
     put(&folder.file(), ABOUT, "cluster", b"{\"something\":\"new\"}");
-    for found in [FORMAT - 1, FORMAT_V7 + 1] {
+    for found in [FORMAT - 1, FORMAT_MAX + 1] {
         put(&folder.file(), ABOUT, "format", found.to_string().as_bytes());
         let error = Store::open(&folder.file(), &identity()).expect_err("of another version");
         assert!(matches!(error, StoreError::OtherFormat { found: other, .. } if other == found), "{error}");

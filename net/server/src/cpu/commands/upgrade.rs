@@ -38,7 +38,7 @@ fn current(cx: &Context<'_>) -> Result<UpgradeStatus, &'static str> {
         .shared
         .upgrade
         .status()
-        .ok_or("UNAVAILABLE no upgraded core node has reported the feature version; start or upgrade the core nodes")
+        .ok_or("UNAVAILABLE no core node has reported the feature version; start the core nodes")
 }
 
 fn status(cx: &mut Context<'_>, args: Args<'_>) -> Served {

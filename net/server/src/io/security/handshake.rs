@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use quorate_client::wire::{Reject, RejectCode};
 use quorate_engine::ids::NodeId;
@@ -44,9 +45,7 @@ enum Stage {
 enum SecretCheck {
     AwaitsTls,
     AwaitsProof(Box<Proofs>),
-    /// The other node's release cannot prove it.
-    Unsupported,
-    /// It has passed, or the other end is a client.
+    /// It has passed or is not required, or the other end is a client.
     Done,
 }
 
@@ -165,14 +164,16 @@ impl Handshake {
                 }
                 *check = SecretCheck::AwaitsProof(Box::new(proofs));
             }
-            SecretCheck::AwaitsTls => {
-                if is_required && !security.refuses_old_releases() {
-                    let text =
-                        "cluster.secret is not checked for a node that runs an older release; finish the upgrade";
-                    security.warn(remote, text.to_owned());
-                }
-                *check = SecretCheck::Unsupported;
+            SecretCheck::AwaitsTls if is_required => {
+                let text = "an older release cannot prove cluster.secret over TLS; stop every node and start them all with \
+                            this build, or upgrade them to 0.1.6 and run `quorate upgrade finalize` first";
+                security.has_refused_old_release.store(true, Ordering::Relaxed);
+                let mut frame = Vec::new();
+                Reject { code: RejectCode::WrongVersion, theirs: 0, ours: 0, text }.encode(&mut frame);
+                session.send(&frame, wire);
+                return Err(text.to_owned());
             }
+            SecretCheck::AwaitsTls => *check = SecretCheck::Done,
             _ => {}
         }
         if let SecretCheck::AwaitsProof(proofs) = check
@@ -185,14 +186,6 @@ impl Handshake {
                 session.send(&proofs.own(), wire);
             }
             *check = SecretCheck::Done;
-        }
-        // Checked on every receive: a node that has just started learns the feature version later.
-        if matches!(check, SecretCheck::Unsupported) && security.refuses_old_releases() {
-            let text = "an older release cannot prove cluster.secret over TLS; run the current release on all nodes";
-            let mut frame = Vec::new();
-            Reject { code: RejectCode::WrongVersion, theirs: 0, ours: 0, text }.encode(&mut frame);
-            session.send(&frame, wire);
-            return Err(text.to_owned());
         }
         Ok(())
     }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_client::wire::{Body, BodyLimits, FrameReader, Hello, RejectCode, Role, Stage};
+use quorate_engine::control::upgrade::TooOld;
 use quorate_engine::ids::{CpuId, Incarnation, NodeId};
 
 use crate::config::inherit::SharedSettings;
 use crate::config::{Endpoint, Settings};
 use crate::context::resolver::resolve;
-use crate::control::joining::applicants::NEEDS_UPGRADE;
 use crate::control::joining::{Application, ClusterMap, Reply, Step};
 use crate::control::messages::{FromCore, ToCore, encode};
 use crate::io::clock;
@@ -133,7 +133,11 @@ fn interpret(ending: Ending, step: Step) -> Result<Accepted, Failure> {
         }
         Ending::Reply(_, Reply::Later(why)) => Failure::Transient(why),
         Ending::Rejected(RejectCode::WrongCluster, ..) => {
-            Failure::Final(format!("this is not its listen.peer, or it runs an older release: {NEEDS_UPGRADE}"))
+            Failure::Final(format!("this is not its listen.peer, or {}", TooOld("1 or 2")))
+        }
+        // The refusal of a later release in a cluster that has never been finalized beyond version 2.
+        Ending::Reply(_, Reply::Refused(why)) if why.starts_with("joining needs feature version 3") => {
+            Failure::Final(TooOld(2).to_string())
         }
         Ending::Reply(_, Reply::Refused(why)) | Ending::Rejected(.., why) => Failure::Final(why),
         Ending::Reply(_, Reply::Accepted { .. }) | Ending::Malformed => Failure::Final(
