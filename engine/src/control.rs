@@ -2,38 +2,30 @@
 //!
 //! Replicas commit entries by counting acknowledgements, and the core decides whose acknowledgements count. It keeps a
 //! [`record::Record`] per group and sends configuration updates to the nodes as [`record::News`].
+//!
+//! Each module uses only those above it:
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `legacy` | The rules for entries that were logged at an early feature version |
+//! | `types` | What is logged and sent: commands, operations, events, errors, and the parts of the state |
+//! | [`upgrade`] | The steps by which the feature version rises |
+//! | [`state`] | The replicated state machine |
+//! | `policy` | What the leader proposes: the failure detector, the planner and the balancer |
+//! | [`consensus`] | A voter: its log, its elections, and the requests of nodes |
 
-#[doc(hidden)]
-pub mod balance;
-pub mod core;
-pub mod detector;
-#[doc(hidden)]
-pub mod directory;
-#[doc(hidden)]
-pub mod founding;
-pub mod journal;
-pub mod keyspace;
+pub mod consensus;
 mod legacy;
-#[doc(hidden)]
-pub mod long_turns;
-mod network;
-pub mod operation;
-#[doc(hidden)]
-pub mod passwords;
-pub mod planner;
-pub mod rates;
-pub mod record;
-#[doc(hidden)]
-pub mod retries;
-pub mod roster;
+mod policy;
 pub mod state;
-#[doc(hidden)]
-pub mod timing;
-#[doc(hidden)]
-pub mod tolerance;
-pub(crate) mod update;
+mod types;
 pub mod upgrade;
+
+pub use self::consensus as core;
 #[doc(hidden)]
-pub mod users;
+pub use self::policy::{balance, long_turns, retries, timing, tolerance};
+pub use self::policy::{detector, planner, rates};
+pub(crate) use self::state::update;
 #[doc(hidden)]
-pub mod voters;
+pub use self::types::{directory, founding, passwords, users, voters};
+pub use self::types::{journal, keyspace, operation, record, roster};

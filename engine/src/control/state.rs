@@ -6,9 +6,9 @@
 //! on a version of the record, and the change is ignored if that version is stale.
 //!
 //! A new node registers in the same way, unless it was removed or the cluster is full. The
-//! [`roster`](crate::control::roster) then decides placement.
+//! [`roster`](crate::control::types::roster) then decides placement.
 //!
-//! [`Decision::ReplaceStore`] or a change of voters ends a log, and the next [`Era`](crate::control::core::Era) continues from
+//! [`Decision::ReplaceStore`] or a change of voters ends a log, and the next [`Era`](crate::control::consensus::Era) continues from
 //! the resulting state. For recovery from a single store, see `restored`.
 //!
 //! # Invariants
@@ -20,7 +20,6 @@
 //! # Source
 //! `docs/replication.md`, "Configurations".
 
-mod birth;
 mod cutover;
 mod cuts;
 mod founding;
@@ -33,6 +32,7 @@ mod placement;
 mod quorums;
 mod restored;
 mod resuming;
+pub(crate) mod update;
 mod versions;
 
 use std::collections::BTreeSet;
@@ -41,32 +41,34 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::base::feature::FeatureVersion;
-use crate::base::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
+use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use crate::base::planted;
-use crate::config::Member;
-use crate::control::balance::Order;
-use crate::control::journal::{Event, Journal};
-use crate::control::keyspace::Keyspace;
-use crate::control::operation::{Decision, Left, Outcome, Refusal};
-use crate::control::passwords::Passwords;
-use crate::control::record::{ChangeKind, News, Record};
-use crate::control::roster::{NODES_MAX, Roster, Unwelcome};
-use crate::control::upgrade::VERSION_KEY;
-use crate::control::users;
+use crate::control::types::journal::{Event, Journal};
+use crate::control::types::keyspace::Keyspace;
+use crate::control::types::operation::{Decision, Left, Outcome, Refusal};
+use crate::control::types::passwords::Passwords;
+use crate::control::types::record::{News, Record};
+use crate::control::types::reserved::{Change, Write};
+use crate::control::types::roster::{NODES_MAX, Roster, Unwelcome};
 use crate::protocol::partition::Origin;
 use crate::protocol::quorum::seal_quorum;
 use crate::quorum::QuorumConfig;
 use crate::util::flat::FlatMap;
 
-pub use self::birth::Birth;
-pub(super) use self::founding::RESTORE_KEY;
 #[doc(hidden)]
-pub use self::founding::{NONCE_HAS_SINK, SINK_ORIGIN_KEY, restore_operations};
-pub use self::restored::JUMP;
+pub use self::founding::NONCE_HAS_SINK;
 #[doc(hidden)]
-pub use self::resuming::{Resumption, Saved};
+pub use self::machines::MachineStatus;
+pub use super::types::JUMP;
+pub use super::types::birth::Birth;
+pub use super::types::command::{Activation, Command};
+pub use super::types::record::Planned;
 #[doc(hidden)]
-pub use machines::{ActiveVersion, MachineError, MachineStatus};
+pub use super::types::refusal::MachineError;
+#[doc(hidden)]
+pub use super::types::reserved::{ActiveVersion, SINK_ORIGIN_KEY, restore_operations};
+#[doc(hidden)]
+pub use super::types::resumption::{Resumption, Saved};
 
 /// The replicated state of the consistent core. The same commands produce the same state on every core node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -166,92 +168,6 @@ struct Group {
     /// Whether the balancer has created it, and so may merge it.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     is_automatic: bool,
-}
-
-/// A command of the core's state machine.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Command {
-    /// Registers a new process.
-    Register {
-        /// Its node.
-        node: NodeId,
-        /// Chosen at process start, and the same in every retry.
-        nonce: u64,
-        /// Whether the node is a cache, which holds no replicas.
-        #[serde(default)]
-        is_cache: bool,
-    },
-    /// Begins changes of leader or membership, each independently of the others.
-    Change(Vec<Planned>),
-    /// Activates changes whose logs have been transferred, each independently of the others.
-    Activate(Vec<Activation>),
-    /// Records changes in the health of current incarnations.
-    Observe {
-        /// Those that are unreachable or stalled.
-        down: Vec<ReplicaId>,
-        /// Those that are no longer down.
-        back: Vec<ReplicaId>,
-        /// Those whose clocks go too fast or too slow, and by how much, in parts per million.
-        off: Vec<(ReplicaId, i64)>,
-        /// Those whose clock drift is within bounds again.
-        right: Vec<ReplicaId>,
-    },
-    /// Executes an operation.
-    Operate {
-        /// The incarnation that submitted it.
-        caller: ReplicaId,
-        /// The caller's sequence number.
-        number: u64,
-        /// The operation, as resolved by the leader.
-        decision: Decision,
-    },
-    /// A no-op. Once it is decided, its proposer knows every decision made before the proposal.
-    Barrier {
-        /// The proposing core node.
-        by: NodeId,
-        /// The round that the proposer led.
-        round: u32,
-    },
-    /// Assigns a group to these nodes.
-    Place {
-        /// The group.
-        group: GroupId,
-        /// The nodes.
-        nodes: Vec<NodeId>,
-    },
-    /// Takes an [outdated cluster](crate::control::upgrade) to a newer feature version.
-    Raise {
-        /// The version.
-        version: FeatureVersion,
-    },
-}
-
-/// A change of one group, decided on one version of its record.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Planned {
-    /// The group.
-    pub group: GroupId,
-    /// The record version that it is based on. The change is ignored if that is stale.
-    pub version: u64,
-    /// How the leader obtains the log.
-    pub kind: ChangeKind,
-    /// The new leader.
-    pub leader: NodeId,
-    /// The new members.
-    pub members: Vec<Member>,
-    /// How many of them must hold a write.
-    pub write_quorum: usize,
-}
-
-/// A request to activate a change whose log has been transferred.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Activation {
-    /// The group.
-    pub group: GroupId,
-    /// The epoch of the change.
-    pub epoch: Epoch,
-    /// The requester, which must be the change's leader.
-    pub caller: ReplicaId,
 }
 
 /// Most events that a node reports at one time.
@@ -358,11 +274,8 @@ impl State {
                 self.observe(down, back, happened);
                 self.observe_clocks(off, right, happened);
             }
-            Command::Operate { .. } if let Some(resumption) = Resumption::of(command) => {
-                registered = self.resume(resumption, happened);
-            }
             Command::Operate { caller, number, decision } => {
-                outcome = self.operate(*caller, *number, decision, happened);
+                (registered, outcome) = self.operate(*caller, *number, decision, happened);
             }
             Command::Barrier { .. } => {}
             Command::Raise { version } => self.raise(*version, happened),
@@ -560,89 +473,85 @@ impl State {
 
     // ---- commands ----
 
-    /// Executes an operation, unless it is a duplicate or its caller is no longer current.
+    /// Executes an operation, unless it is a duplicate or its caller is no longer current. Returns the incarnation that it has
+    /// registered, or its outcome.
     fn operate(
         &mut self,
         caller: ReplicaId,
         number: u64,
         decision: &Decision,
         happened: &mut Vec<Event>,
-    ) -> Option<Outcome> {
-        if self.try_restore_keys(decision, happened) {
-            return Some(Outcome::Reported);
-        }
-        if !self.is_current(caller)
-            || self.answered.get(&caller.node).is_some_and(|known| known.is_after(caller, number))
-        {
-            return None;
-        }
-        let outcome = match decision {
-            _ if let Some(outcome) = self.try_change_membership(caller.node, decision, happened) => outcome,
-            _ if let Some(outcome) = self.try_change_password(caller.node, decision, happened) => outcome,
-            Decision::AcceptLoss(losses) => self.accept_losses(losses, happened),
-            Decision::Set { key, value, .. } if key == VERSION_KEY && !self.try_finalize(value) => {
-                Outcome::Refused(Refusal::Overtaken)
+    ) -> (Option<ReplicaId>, Option<Outcome>) {
+        let is_repeated = self.answered.get(&caller.node).is_some_and(|known| known.is_after(caller, number));
+        let result = match Change::decode(decision, number, self.rules()) {
+            Change::Resume(resumption) => return (self.resume(resumption, happened), None),
+            Change::RestoreKeys(page) => {
+                page.into_iter().for_each(|page| self.restore_keys(page, happened));
+                return (None, Some(Outcome::Reported));
             }
-            Decision::Set { key, value, .. }
-                if self.rules().has_settings()
-                    && self.is_formed()
-                    && let Some(order) = Order::of(key, value) =>
-            {
-                match order.and_then(|order| self.execute(order, happened)) {
-                    Ok(()) => Outcome::Reported,
-                    Err(error) => Outcome::Refused(error.into()),
-                }
+            _ if is_repeated || !self.is_current(caller) => return (None, None),
+            Change::Locate(location) => Ok(self.locate(caller.node, location)),
+            Change::AssignId { token } => self.assign_id(token),
+            Change::SetVoters { key, next } => self.change_voters(key, next, happened),
+            Change::SetPassword { key, change } => Ok(self.change_password(caller.node, key, change, happened)),
+            Change::AcceptLoss(losses) => Ok(self.accept_losses(losses, happened)),
+            Change::Finalize(version, write) => self.finalize(version).and_then(|()| self.store(write, happened)),
+            Change::Place(order) => {
+                order.and_then(|order| self.execute(order, happened)).map(|()| Outcome::Reported).map_err(Refusal::from)
             }
-            Decision::Set { key, value, version } => match self.store(key, value, *version) {
-                Ok(version) => {
-                    happened.push(Event::Stored { key: key.clone(), version });
-                    Outcome::Stored { version }
-                }
-                Err(refusal) => Outcome::Refused(refusal),
-            },
-            Decision::Delete { key, version } => match self.keyspace.delete(key, *version) {
-                Ok(was_there) => {
-                    happened.extend(was_there.then(|| Event::Stored { key: key.clone(), version: 0 }));
-                    Outcome::Deleted { was_there }
-                }
-                Err(error) => Outcome::Refused(error.into()),
-            },
-            Decision::Report(events) => {
+            Change::SetUser(write) => self.set_user(write, happened),
+            Change::Activate { name, version, write } => {
+                self.check_activation(name, version).and_then(|()| self.store(write, happened))
+            }
+            Change::Configure(config, write) => {
+                self.configure(config).map_err(Refusal::from).and_then(|()| self.store(write, happened))
+            }
+            Change::SetKey(write) => self.store(write, happened),
+            Change::DeleteKey { key, expected } => self.delete(key, expected, happened),
+            Change::Report(events) => {
                 happened.extend(events.iter().take(REPORTS_MAX).filter(|event| event.is_report()).cloned());
-                Outcome::Reported
+                Ok(Outcome::Reported)
             }
-            Decision::Announce(listeners) => {
-                self.roster.announce(caller.node, *listeners);
-                Outcome::Announced
+            Change::Announce(listeners) => {
+                self.roster.announce(caller.node, listeners);
+                Ok(Outcome::Announced)
             }
-            Decision::Drain { node, is_wanted } => match self.drain(*node, *is_wanted, happened) {
-                Ok(left) => Outcome::Draining(left),
-                Err(error) => Outcome::Refused(error.into()),
-            },
-            Decision::Remove { node } => match self.remove(*node, happened) {
-                Ok(()) => Outcome::Removed { node: *node },
-                Err(error) => Outcome::Refused(error.into()),
-            },
-            Decision::ReplaceStore { node, store } => {
-                self.replaced = Some((*node, *store));
-                happened.push(Event::StoreReplaced { node: *node });
-                Outcome::StoreReplaced { node: *node }
+            Change::Drain { node, is_wanted } => {
+                self.drain(node, is_wanted, happened).map(Outcome::Draining).map_err(Refusal::from)
+            }
+            Change::Remove(node) => {
+                self.remove(node, happened).map(|()| Outcome::Removed { node }).map_err(Refusal::from)
+            }
+            Change::ReplaceStore { node, store } => {
+                self.replaced = Some((node, store));
+                happened.push(Event::StoreReplaced { node });
+                Ok(Outcome::StoreReplaced { node })
             }
         };
+        let outcome = result.unwrap_or_else(Outcome::Refused);
         self.answered.insert(caller.node, Answered { run: caller, number, outcome: outcome.clone() });
-        Some(outcome)
+        (None, Some(outcome))
     }
 
-    fn store(&mut self, key: &str, value: &[u8], expected: Option<u64>) -> Result<u64, Refusal> {
-        if users::name_in(key).is_some() && self.rules().has_settings() {
-            let rules = self.keyspace.changed_user(key, value)?;
-            return Ok(self.keyspace.set(key, &rules, expected)?);
-        }
-        self.check_activation(key, value)?;
-        if expected.is_none() {
-            self.try_configure(key, value)?;
-        }
-        Ok(self.keyspace.set(key, value, expected)?)
+    fn set_user(&mut self, write: Write<'_>, happened: &mut Vec<Event>) -> Result<Outcome, Refusal> {
+        let rules = self.keyspace.changed_user(write.key, write.value)?;
+        self.store(Write { value: &rules, ..write }, happened)
+    }
+
+    fn store(
+        &mut self,
+        Write { key, value, expected }: Write<'_>,
+        happened: &mut Vec<Event>,
+    ) -> Result<Outcome, Refusal> {
+        let version = self.keyspace.set(key, value, expected)?;
+        happened.push(Event::Stored { key: key.to_owned(), version });
+        Ok(Outcome::Stored { version })
+    }
+
+    fn delete(&mut self, key: &str, expected: Option<u64>, happened: &mut Vec<Event>) -> Result<Outcome, Refusal> {
+        let was_there = self.keyspace.delete(key, expected)?;
+        happened.extend(was_there.then(|| Event::Stored { key: key.to_owned(), version: 0 }));
+        Ok(Outcome::Deleted { was_there })
     }
 }
 

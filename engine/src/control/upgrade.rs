@@ -4,7 +4,7 @@
 //!
 //! 1. An operator requests the new version ([`UpgradeStatus::request`]).
 //! 2. Once every registered incarnation supports it, each core node marks its store so that older builds refuse to open it
-//!    ([`EraStore::require`](crate::control::core::EraStore::require)), and then confirms with the store's number.
+//!    ([`EraStore::require`](crate::control::consensus::EraStore::require)), and then confirms with the store's number.
 //! 3. Once every store of the core is confirmed, a core node logs the finalization. It is void if an older build has
 //!    registered meanwhile, and is proposed again when that node has been upgraded.
 //!
@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
-use crate::control::operation::Operation;
+use crate::control::types::operation::Operation;
 
 pub use self::startup::{Stage, Startup, Step, TooOld};
 
@@ -55,7 +55,7 @@ impl UpgradeStatus {
     /// The nodes that do not support it.
     pub fn request(&self) -> Result<Operation, Vec<NodeId>> {
         let outdated: Vec<NodeId> = self.nodes_below(FeatureVersion::LATEST).collect();
-        if outdated.is_empty() { Ok(set(TARGET_KEY, &FeatureVersion::LATEST.to_string())) } else { Err(outdated) }
+        if outdated.is_empty() { Ok(Operation::request_version(FeatureVersion::LATEST)) } else { Err(outdated) }
     }
 
     /// Returns the version that a starting process must support.
@@ -79,12 +79,3 @@ impl UpgradeStatus {
 pub fn renew(nonce: u64, version: FeatureVersion) -> u64 {
     if FeatureVersion::of_nonce(nonce) < version { version.nonce(nonce) } else { nonce }
 }
-
-pub(super) fn set(key: &str, value: &str) -> Operation {
-    Operation::Set { key: key.to_owned(), value: value.into(), version: None }
-}
-
-/// Holds the requested version in decimal. `quorate:upgrade:NODE` holds a confirmation, `VERSION STORE`.
-pub(super) const TARGET_KEY: &str = "quorate:upgrade";
-/// Writing it is the finalization.
-pub(super) const VERSION_KEY: &str = "quorate:feature-version";

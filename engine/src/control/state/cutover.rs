@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 use super::{Group, State};
 use crate::base::ids::{Epoch, GroupId, Slot};
 use crate::base::slots::{SLOT_COUNT, SlotRange};
-use crate::control::balance::{Cause, Decision, Move, Notice, OrderError, Reshape, Transfer};
-use crate::control::journal::Event;
-use crate::control::record::Record;
+use crate::control::types::journal::Event;
+use crate::control::types::order::{Cause, Decision, Move, Notice, OrderError, Reshape, Transfer};
+use crate::control::types::record::Record;
 use crate::protocol::partition::{GROUPS_MAX, Origin, PartitionMap, Successor, first_group};
 use crate::util::cold::ColdSort;
 

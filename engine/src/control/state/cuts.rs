@@ -5,9 +5,9 @@
 
 use super::State;
 use crate::base::ids::GroupId;
-use crate::control::balance::{Cause, Decision, Move, Notice, Transfer};
-use crate::control::journal::Event;
-use crate::control::network::{Ends, cut_from};
+use crate::control::types::journal::Event;
+use crate::control::types::order::{Cause, Decision, Move, Notice, Transfer};
+use crate::control::types::order::{Ends, cut_from};
 
 impl State {
     pub(in crate::control) fn cuts(&self) -> &[Ends] {

@@ -12,18 +12,13 @@ use serde::{Deserialize, Serialize};
 use super::{Holder, State};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Incarnation, NodeId, ReplicaId};
-use crate::control::journal::Event;
-use crate::control::operation::{Decision, Operation};
+use crate::control::types::journal::Event;
+use crate::control::types::reserved::{BackupPage, SINK_ORIGIN_KEY};
 use crate::storage::wal::backup::Floors;
 use crate::util::flat::FlatSet;
 
-pub(in crate::control) const RESTORE_KEY: &str = "quorate:restore";
-/// This key exists if the cluster was founded with a sink, at feature version 7 or later.
-pub const SINK_ORIGIN_KEY: &str = "quorate:sink:origin";
 /// The highest random bit of a [nonce](FeatureVersion::nonce). From feature version 7, it is set if the process has a sink.
 pub const NONCE_HAS_SINK: u64 = 1 << 35;
-/// A page ends with the key that takes it over this size.
-const PAGE_BYTES: usize = 16 << 10;
 
 /// A cluster that is created from a backup, until its groups are formed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -40,30 +35,6 @@ impl Founding {
     pub(super) fn floors(&self) -> Floors {
         self.floors
     }
-}
-
-#[derive(Serialize, Deserialize)]
-struct Page {
-    keys: Vec<(String, Vec<u8>)>,
-    is_last: bool,
-}
-
-/// Returns the operations by which a founder gives the keys of its backup to the core, at least one.
-#[must_use]
-pub fn restore_operations(mut keys: &[(String, Vec<u8>)]) -> Vec<Operation> {
-    let mut operations = Vec::new();
-    while operations.is_empty() || !keys.is_empty() {
-        let mut bytes = 0;
-        let last = keys.iter().position(|(key, value)| {
-            bytes += key.len() + value.len();
-            bytes > PAGE_BYTES
-        });
-        let (page, rest) = keys.split_at(last.map_or(keys.len(), |last| last + 1));
-        let value = postcard::to_vec(&Page { keys: page.to_vec(), is_last: rest.is_empty() }).expect("plain data");
-        operations.push(Operation::Set { key: RESTORE_KEY.to_owned(), value, version: None });
-        keys = rest;
-    }
-    operations
 }
 
 impl State {
@@ -106,22 +77,15 @@ impl State {
         }
     }
 
-    /// Applies one of the [`restore_operations`], and returns whether the decision is one. It is idempotent and so needs no
-    /// operation number: a founder that restarts begins again.
-    pub(super) fn try_restore_keys(&mut self, decision: &Decision, happened: &mut Vec<Event>) -> bool {
-        let Decision::Set { key, value, .. } = decision else { return false };
-        if key != RESTORE_KEY || !self.rules().restores_keys() {
-            return false;
+    /// Adds a page of the backup's keys. That is idempotent and so needs no operation number: a founder that restarts begins again.
+    pub(super) fn restore_keys(&mut self, BackupPage { keys, is_last }: BackupPage, happened: &mut Vec<Event>) {
+        let Some(founding) = &mut self.founding else { return };
+        founding.has_keys |= is_last;
+        for (key, value) in keys {
+            happened.extend(self.keyspace.set(&key, &value, Some(0)).map(|version| Event::Stored { key, version }));
         }
-        if let (Some(founding), Ok(Page { keys, is_last })) = (&mut self.founding, postcard::from_bytes(value)) {
-            founding.has_keys |= is_last;
-            for (key, value) in keys {
-                happened.extend(self.keyspace.set(&key, &value, Some(0)).map(|version| Event::Stored { key, version }));
-            }
-            self.form_if_ready();
-            self.place();
-        }
-        true
+        self.form_if_ready();
+        self.place();
     }
 }
 
@@ -129,7 +93,8 @@ impl State {
 mod tests {
     use super::*;
     use crate::base::slots::SlotMap;
-    use crate::control::state::{Birth, Command, Resumption, Saved};
+    use crate::control::state::{Birth, Command, Resumption, Saved, restore_operations};
+    use crate::control::types::operation::{Decision, Operation};
 
     /// Registers these processes with a cluster that nodes 1 and 2 found. Returns whether it counts as founded with a sink.
     fn is_founded_with_sink(version: FeatureVersion, processes: &[(u16, u64)]) -> bool {

@@ -4,10 +4,10 @@ use super::{Activation, Birth, Group, Holder, Hope, Planned, State};
 use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::base::planted::{self, rule};
 use crate::config::{GroupConfig, Member};
-use crate::control::balance::Transfer;
-use crate::control::journal::{Event, Reason};
-use crate::control::operation::{Loss, Outcome, Refusal};
-use crate::control::record::{Change, ChangeKind, Record};
+use crate::control::types::journal::{Event, Reason};
+use crate::control::types::operation::{Loss, Outcome, Refusal};
+use crate::control::types::order::Transfer;
+use crate::control::types::record::{Change, ChangeKind, Record};
 use crate::util::cold::ColdSort;
 use crate::util::flat::FlatSet;
 

@@ -8,20 +8,15 @@
 
 use std::collections::BTreeMap;
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::State;
 use crate::base::ids::NodeId;
-use crate::control::operation::Operation;
+use crate::control::types::operation::{Operation, Refusal};
+use crate::control::types::refusal::MachineError;
+use crate::control::types::reserved::{ActiveVersion, Declaration};
 use crate::machine::custom::{ActiveVersions, Machines};
 use crate::util::cold::ColdCollect;
-
-const DECLARATION_PREFIX: &str = "quorate:machines:";
-const ACTIVATION_PREFIX: &str = "quorate:machine:";
-
-/// The first and last version of each machine.
-type Declaration = BTreeMap<String, (u32, u32)>;
 
 /// What the core has recorded about state machines.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,41 +26,6 @@ pub struct MachineStatus {
     pub activations: BTreeMap<String, ActiveVersion>,
     /// What each data node has declared.
     pub nodes: BTreeMap<NodeId, Declaration>,
-}
-
-/// The version of a machine that was activated last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ActiveVersion {
-    /// The version.
-    pub version: u32,
-    /// Whether it takes no more calls, and nodes no longer need it.
-    pub is_retired: bool,
-}
-
-/// Why a version cannot be activated or retired.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum MachineError {
-    /// It has never been active, or no node has it.
-    #[error("NOMACHINE the cluster has no such state machine; see MACHINE STATUS")]
-    Unknown,
-    /// Some data nodes lack it.
-    #[error(
-        "ERR version {version} is missing on nodes {nodes:?}; start them with a program that has it, or remove them"
-    )]
-    Unsupported {
-        /// The version.
-        version: u32,
-        /// Their ids.
-        nodes: Vec<u16>,
-    },
-    /// It is lower than the last active one.
-    #[error("ERR version {active} has been active, and instances cannot go back to an earlier one")]
-    Downgrade {
-        /// The last active one.
-        active: u32,
-    },
 }
 
 impl MachineStatus {
@@ -88,12 +48,12 @@ impl MachineStatus {
         let own: Declaration =
             machines.versions().map(|(name, range)| (name.to_owned(), range.into_inner())).cold_collect();
         if *self.nodes.get(&node)? != own {
-            return Some(set(declaration_key(node), &own, None));
+            return Some(Operation::declare_machines(node, &own));
         }
         own.keys().filter(|name| !self.activations.contains_key(*name)).find_map(|name| {
             let activation =
                 self.checked(name, ActiveVersion { version: self.newest(name)?, is_retired: false }).ok()?;
-            Some(set(format!("{ACTIVATION_PREFIX}{name}"), &activation, Some(0)))
+            Some(Operation::activate_machine(name, activation, Some(0)))
         })
     }
 
@@ -104,7 +64,7 @@ impl MachineStatus {
     pub fn activate(&self, name: &str, version: Option<u32>) -> Result<Operation, MachineError> {
         let newest = self.declared(name).map(|(_, last)| last).max().ok_or(MachineError::Unknown)?;
         let activation = self.checked(name, ActiveVersion { version: version.unwrap_or(newest), is_retired: false })?;
-        Ok(set(format!("{ACTIVATION_PREFIX}{name}"), &activation, None))
+        Ok(Operation::activate_machine(name, activation, None))
     }
 
     /// Returns the operation that retires a machine.
@@ -113,7 +73,7 @@ impl MachineStatus {
     /// It has never been active.
     pub fn retire(&self, name: &str) -> Result<Operation, MachineError> {
         let active = self.activations.get(name).ok_or(MachineError::Unknown)?;
-        Ok(set(format!("{ACTIVATION_PREFIX}{name}"), &ActiveVersion { is_retired: true, ..*active }, None))
+        Ok(Operation::activate_machine(name, ActiveVersion { is_retired: true, ..*active }, None))
     }
 
     fn active(&self) -> impl Iterator<Item = (&str, u32)> {
@@ -145,31 +105,15 @@ impl State {
     /// Returns the versions of the application's state machines; `None` until the cluster has a feature version.
     #[must_use]
     pub fn machine_status(&self) -> Option<MachineStatus> {
-        let activations = self.keyspace.with_prefix(ACTIVATION_PREFIX);
-        let activations = activations.filter_map(|(name, stored)| Some((name.to_owned(), parse(&stored.value)?)));
-        let declared = |node| self.keyspace.get(&declaration_key(node)).and_then(|stored| parse(&stored.value));
+        let activations = self.keyspace.active_machines();
         let nodes = self.nodes.keys().filter(|node| !self.roster.is_cache(**node));
-        let nodes = nodes.map(|node| (*node, declared(*node).unwrap_or_default()));
+        let nodes = nodes.map(|node| (*node, self.keyspace.declaration_of(*node).unwrap_or_default()));
         self.rules()
             .has_machines()
             .then(|| MachineStatus { activations: activations.cold_collect(), nodes: nodes.cold_collect() })
     }
 
-    /// Checks a write to the core's keys, if it is an activation.
-    pub(super) fn check_activation(&self, key: &str, value: &[u8]) -> Result<(), MachineError> {
-        let Some((name, activation)) = key.strip_prefix(ACTIVATION_PREFIX).zip(parse(value)) else { return Ok(()) };
-        self.machine_status().map_or(Ok(()), |status| status.checked(name, activation).map(drop))
+    pub(super) fn check_activation(&self, name: &str, version: ActiveVersion) -> Result<(), Refusal> {
+        Ok(self.machine_status().map_or(Ok(()), |status| status.checked(name, version).map(drop))?)
     }
-}
-
-pub(super) fn declaration_key(node: NodeId) -> String {
-    format!("{DECLARATION_PREFIX}{node}")
-}
-
-fn set(key: String, value: &impl Serialize, version: Option<u64>) -> Operation {
-    Operation::Set { key, value: serde_json::to_vec(value).expect("plain data"), version }
-}
-
-fn parse<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
-    serde_json::from_slice(value).ok()
 }

@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::State;
 use crate::base::ids::NodeId;
-use crate::control::directory::{Applicants, Directory, JOIN_KEY, LOCATION_KEY, Listing, Location};
-use crate::control::journal::Event;
-use crate::control::operation::{Decision, Outcome, Refusal};
-use crate::control::roster::{NODES_MAX, RosterError};
-use crate::control::voters::{NextVoters, VOTERS_KEY, VoterChange};
+use crate::control::types::directory::{Applicants, Directory, Listing, Location};
+use crate::control::types::journal::Event;
+use crate::control::types::operation::{Outcome, Refusal};
+use crate::control::types::roster::{NODES_MAX, RosterError};
+use crate::control::types::voters::{NextVoters, VoterChange};
 use crate::quorum::QuorumConfig;
 use crate::util::flat::FlatMap;
 
@@ -46,15 +46,6 @@ impl Membership {
 
     pub(super) fn jump(&mut self) {
         self.applicants.jump();
-    }
-}
-
-impl NextVoters {
-    /// Returns the decision that the core's leader proposes.
-    #[must_use]
-    pub fn decision(&self) -> Decision {
-        let value = postcard::to_vec(self).expect("plain data");
-        Decision::Set { key: VOTERS_KEY.to_owned(), value, version: None }
     }
 }
 
@@ -94,25 +85,7 @@ impl State {
             .then(|| VoterChange::Grow(new.take(GROWN_LEN.saturating_sub(voters.len())).collect()))
     }
 
-    /// Applies a write to one of the keys of this module. Returns `None` for any other decision.
-    pub(super) fn try_change_membership(
-        &mut self,
-        caller: NodeId,
-        decision: &Decision,
-        happened: &mut Vec<Event>,
-    ) -> Option<Outcome> {
-        let Decision::Set { key, value, .. } = decision else { return None };
-        let result = match key.as_str() {
-            _ if !self.rules().has_directory() => return None,
-            LOCATION_KEY => Ok(self.locate(caller, Location::decode(value)?)),
-            JOIN_KEY => self.assign_id(u64::from_le_bytes(*value.first_chunk()?)),
-            VOTERS_KEY => self.change_voters(postcard::from_bytes(value).ok()?, happened),
-            _ => return None,
-        };
-        Some(result.unwrap_or_else(Outcome::Refused))
-    }
-
-    fn locate(&mut self, node: NodeId, location: Location) -> Outcome {
+    pub(super) fn locate(&mut self, node: NodeId, location: Location) -> Outcome {
         let announced = self.roster.doors().get(&node).map(Listing::from);
         let first = || announced.unwrap_or_else(|| Listing { location: location.clone(), former: Vec::new() });
         self.membership.listings.entry(node).or_insert_with(first).move_to(location);
@@ -120,14 +93,20 @@ impl State {
         Outcome::Announced
     }
 
-    fn assign_id(&mut self, token: u64) -> Result<Outcome, Refusal> {
+    pub(super) fn assign_id(&mut self, token: u64) -> Result<Outcome, Refusal> {
         let used = self.nodes.keys().chain(self.roster.removed()).chain(&self.birth.nodes);
         let highest = used.max().copied().filter(|_| self.nodes.len() < NODES_MAX);
         let node = highest.and_then(|highest| self.membership.applicants.assign(token, highest));
         Ok(Outcome::Stored { version: node.ok_or(RosterError::Full)?.0.into() })
     }
 
-    fn change_voters(&mut self, next: NextVoters, happened: &mut Vec<Event>) -> Result<Outcome, Refusal> {
+    /// Ends the log, and shows the next voters in `key`.
+    pub(super) fn change_voters(
+        &mut self,
+        key: &str,
+        next: NextVoters,
+        happened: &mut Vec<Event>,
+    ) -> Result<Outcome, Refusal> {
         // It may have been removed since the proposal.
         let is_gone = |node: &&NodeId| !next.before.contains(node) && !self.nodes.contains_key(node);
         if let Some(node) = next.stores.keys().find(is_gone) {
@@ -137,8 +116,8 @@ impl State {
             self.configure(QuorumConfig::initial(GROWN_LEN, GROWN_LEN / 2 + 1))?;
         }
         let names: Vec<String> = next.stores.keys().map(NodeId::to_string).collect();
-        let version = self.keyspace.set(VOTERS_KEY, names.join(" ").as_bytes(), None)?;
-        happened.push(Event::Stored { key: VOTERS_KEY.to_owned(), version });
+        let version = self.keyspace.set(key, names.join(" ").as_bytes(), None)?;
+        happened.push(Event::Stored { key: key.to_owned(), version });
         self.membership.first_voters.get_or_insert(next.before);
         self.membership.next_stores = Some(next.stores);
         Ok(Outcome::Reported)

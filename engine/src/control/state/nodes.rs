@@ -1,13 +1,11 @@
 //! Node registration, health, draining and removal in the core's state.
 
-use super::machines::declaration_key;
-use super::quorums::zone_key;
 use super::{Holder, Registered, State};
 use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use crate::base::planted;
-use crate::control::journal::Event;
-use crate::control::operation::Left;
-use crate::control::roster::{RosterError, Unwelcome, place};
+use crate::control::types::journal::Event;
+use crate::control::types::operation::Left;
+use crate::control::types::roster::{RosterError, Unwelcome, place};
 use crate::util::flat::FlatSet;
 
 impl State {
@@ -142,8 +140,7 @@ impl State {
         self.roster.remove(node);
         self.membership.remove(node);
         self.passwords.remove(node);
-        self.keyspace.delete(&zone_key(node), None).expect("no version is expected");
-        self.keyspace.delete(&declaration_key(node), None).expect("no version is expected");
+        self.keyspace.forget(node);
         happened.push(Event::NodeRemoved { node });
         Ok(())
     }

@@ -1,11 +1,10 @@
-//! The cluster's password in the core's state. [`passwords`](crate::control::passwords) has the rules.
+//! The cluster's password in the core's state. [`passwords`](crate::control::types::passwords) has the rules.
 
 use super::State;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
-use crate::control::journal::Event;
-use crate::control::operation::{Decision, Outcome};
-use crate::control::passwords::{CHANGE_KEY, Change, Passwords};
+use crate::control::types::journal::Event;
+use crate::control::types::operation::Outcome;
+use crate::control::types::passwords::{Change, Passwords};
 
 impl State {
     /// Returns the cluster's password and the key of its members.
@@ -15,25 +14,21 @@ impl State {
         &self.passwords
     }
 
-    /// Applies `decision`, if it is a [`Change`].
-    pub(super) fn try_change_password(
+    /// Applies a change. If the password in force changes, an event names `key`.
+    pub(super) fn change_password(
         &mut self,
         caller: NodeId,
-        decision: &Decision,
+        key: &str,
+        change: Change,
         happened: &mut Vec<Event>,
-    ) -> Option<Outcome> {
-        let Decision::Set { key, value, .. } = decision else { return None };
-        if key != CHANGE_KEY || self.feature_version < FeatureVersion::V7 {
-            return None;
-        }
-        let change = serde_json::from_slice(value).ok()?;
+    ) -> Outcome {
         let (is_from_client, before) = (matches!(change, Change::Set(_)), self.passwords.current().cloned());
         self.passwords.apply(caller, change);
         let version = self.passwords.revision();
         // Nodes confirm the index of the event, and the client's reply waits for that.
         if self.passwords.current() != before.as_ref() {
-            happened.push(Event::Stored { key: key.clone(), version });
+            happened.push(Event::Stored { key: key.to_owned(), version });
         }
-        Some(if is_from_client { Outcome::Stored { version } } else { Outcome::Reported })
+        if is_from_client { Outcome::Stored { version } } else { Outcome::Reported }
     }
 }

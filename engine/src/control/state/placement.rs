@@ -1,18 +1,17 @@
 //! Where each group is to be: its nodes, its preferred leader, and whether the balancer may change them.
 //!
-//! [Orders](crate::control::balance::Order) change only this. The planner then brings the group's configuration in line, one safe
+//! [Orders](crate::control::types::order::Order) change only this. The planner then brings the group's configuration in line, one safe
 //! change at a time.
 
 use serde::{Deserialize, Serialize};
 
-use super::quorums::zone_key;
 use super::{Group, Hope, State};
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::slots::SlotRange;
 use crate::config::GroupConfig;
-use crate::control::balance::{Cause, Decision, Move, Notice, Order, OrderError, Reshape, Transfer};
-use crate::control::journal::Event;
-use crate::control::record::{Change, ChangeKind, Record};
+use crate::control::types::journal::Event;
+use crate::control::types::order::{Cause, Decision, Move, Notice, Order, OrderError, Reshape, Transfer};
+use crate::control::types::record::{Change, ChangeKind, Record};
 use crate::util::cold::ColdSort;
 
 /// Where a group counts although it was moved away. A failover or a drain ends it.
@@ -79,7 +78,7 @@ impl State {
     }
 
     pub(in crate::control) fn zone_of(&self, node: NodeId) -> Option<String> {
-        self.keyspace.get(&zone_key(node)).map(|stored| String::from_utf8_lossy(&stored.value).into_owned())
+        self.keyspace.zone_of(node)
     }
 
     pub(super) fn position(&self, group: GroupId) -> Option<usize> {

@@ -19,15 +19,12 @@
 //! A node removed only by a lost decision can register again.
 //!
 //! [`MEMBERS_MAX`]: crate::config::MEMBERS_MAX
-//! [`ChangeKind::Salvage`]: crate::control::record::ChangeKind::Salvage
+//! [`ChangeKind::Salvage`]: crate::control::types::record::ChangeKind::Salvage
 
 use super::{Group, Holder, State};
 use crate::base::ids::{Incarnation, NodeId, ReplicaId};
-use crate::control::journal::Event;
-
-/// How far a restore advances each counter: more than thirty years of one decision per millisecond. A power of ten
-/// keeps the original value readable, and a thousand restores stay below 2^53.
-pub const JUMP: u64 = 1_000_000_000_000;
+use crate::control::types::JUMP;
+use crate::control::types::journal::Event;
 
 impl State {
     /// Returns the initial state of a core that is restored from this state on node `by`.
@@ -77,11 +74,11 @@ mod tests {
     use crate::base::slots::SlotMap;
     use crate::base::time::Instant;
     use crate::config::Member;
-    use crate::control::detector::Detector;
-    use crate::control::operation::{Decision, Outcome};
-    use crate::control::planner::Planner;
-    use crate::control::record::{ChangeError, ChangeKind};
+    use crate::control::policy::detector::Detector;
+    use crate::control::policy::planner::Planner;
     use crate::control::state::{Activation, Birth, Command, Hope, Planned};
+    use crate::control::types::operation::{Decision, Outcome};
+    use crate::control::types::record::{ChangeError, ChangeKind};
 
     const G: GroupId = GroupId(0);
 

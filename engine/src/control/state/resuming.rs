@@ -8,68 +8,12 @@
 //! # Source
 //! `docs/storage.md`, "Resuming".
 
-use serde::{Deserialize, Serialize};
-
-use super::{Command, Holder, Hope, Planned, Registered, State};
+use super::{Holder, Hope, Planned, Registered, Resumption, Saved, State};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Incarnation, ReplicaId};
 use crate::config::GroupConfig;
-use crate::control::journal::Event;
-use crate::control::operation::Decision;
-use crate::control::record::{ChangeKind, Record};
-use crate::storage::wal::backup::Floors;
-
-const RESUME_KEY: &str = "quorate:resume";
-
-/// What a log holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Saved {
-    /// Everything: its process has stopped cleanly.
-    All,
-    /// All that its process has acknowledged or promised.
-    Acknowledged,
-    /// Maybe less, so the incarnation is over.
-    Part,
-    /// The backup of another cluster, for a founder of this one.
-    Backup {
-        /// All founders must have the same.
-        id: u64,
-        /// Where the new cluster begins to count.
-        floors: Floors,
-    },
-}
-
-/// The registration of a process that has a log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Resumption {
-    /// The incarnation that wrote the log.
-    pub run: ReplicaId,
-    /// The nonce of the process that did.
-    pub old: u64,
-    /// The nonce of this process. It is stored with the log, so that a restart before the answer repeats it.
-    pub new: u64,
-    /// What the log holds.
-    pub saved: Saved,
-}
-
-impl Resumption {
-    /// Returns the command that decides it.
-    pub(crate) fn command(self) -> Command {
-        let value = serde_json::to_vec(&self).expect("plain data");
-        Command::Operate {
-            caller: self.run,
-            number: 0,
-            decision: Decision::Set { key: RESUME_KEY.to_owned(), value, version: None },
-        }
-    }
-
-    pub(in crate::control) fn of(command: &Command) -> Option<Self> {
-        let Command::Operate { number: 0, decision: Decision::Set { key, value, .. }, .. } = command else {
-            return None;
-        };
-        (key == RESUME_KEY).then(|| serde_json::from_slice(value).ok()).flatten()
-    }
-}
+use crate::control::types::journal::Event;
+use crate::control::types::record::{ChangeKind, Record};
 
 impl State {
     /// Returns the number of the last operation of an incarnation, or 0. It shows whether a copy of a log has been used.
@@ -168,7 +112,8 @@ mod tests {
     use super::*;
     use crate::base::ids::{GroupId, NodeId};
     use crate::base::slots::SlotMap;
-    use crate::control::state::Birth;
+    use crate::control::state::{Birth, Command};
+    use crate::storage::wal::backup::Floors;
 
     const NODE: NodeId = NodeId(1);
 

@@ -1,9 +1,12 @@
 //! What the core agrees on, command by command.
 
 use super::*;
+use crate::base::ids::Epoch;
 use crate::base::slots::SlotMap;
-use crate::control::operation::{Loss, Refusal};
-use crate::control::roster::RosterError;
+use crate::config::Member;
+use crate::control::types::operation::{Loss, Refusal};
+use crate::control::types::record::ChangeKind;
+use crate::control::types::roster::RosterError;
 
 fn birth() -> Birth {
     let nodes = (1..=3).map(NodeId).collect();

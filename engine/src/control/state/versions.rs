@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use super::{Holder, State};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
-use crate::control::journal::Event;
 use crate::control::legacy::Rules;
-use crate::control::operation::Operation;
-use crate::control::upgrade::{OLDEST, TARGET_KEY, UpgradeStatus, VERSION_KEY, renew, set};
+use crate::control::types::journal::Event;
+use crate::control::types::operation::{Operation, Refusal};
+use crate::control::upgrade::{OLDEST, UpgradeStatus, renew};
 use crate::util::cold::ColdCollect;
 
 impl State {
@@ -23,7 +23,7 @@ impl State {
     }
 
     pub(in crate::control) fn rules(&self) -> Rules {
-        Rules(self.feature_version)
+        Rules { version: self.feature_version, is_formed: self.is_formed() }
     }
 
     /// Whether the cluster has a version at which this build serves. A new one has none until all its founders have registered.
@@ -40,8 +40,7 @@ impl State {
     pub(super) fn raise(&mut self, version: FeatureVersion, happened: &mut Vec<Event>) {
         if self.is_outdated() && version > self.feature_version {
             self.feature_version = version;
-            let stored = self.keyspace.set(VERSION_KEY, version.to_string().as_bytes(), None);
-            happened.extend(stored.map(|version| Event::Stored { key: VERSION_KEY.to_owned(), version }));
+            happened.extend(self.keyspace.record_version(version));
         }
     }
 
@@ -62,21 +61,18 @@ impl State {
     /// Returns the next step of core node `me` in a finalization. `stores`: the store number of each core node.
     pub(crate) fn upgrade_step(&self, me: NodeId, stores: &BTreeMap<NodeId, u64>) -> Option<Operation> {
         let target = Some(self.required_version()).filter(|target| *target > self.feature_version)?;
-        let missing_confirmation = |node: &NodeId| {
-            let (key, value) = (format!("{TARGET_KEY}:{node}"), format!("{target} {}", stores[node]));
-            self.keyspace.get(&key).is_none_or(|stored| stored.value != value.as_bytes()).then(|| set(&key, &value))
-        };
+        let missing_confirmation = |node: &NodeId| self.keyspace.missing_confirmation(*node, target, stores[node]);
         if stores.keys().all(|node| missing_confirmation(node).is_none()) {
-            return Some(set(VERSION_KEY, &target.to_string()));
+            return Some(Operation::finalize(target));
         }
         missing_confirmation(&me)
     }
 
-    /// Raises the version to `value` unless a current incarnation does not support it (U1).
-    pub(super) fn try_finalize(&mut self, value: &[u8]) -> bool {
-        let Some(version) = parse(value).filter(|version| *version <= self.common_version()) else { return false };
+    /// Raises the version unless a current incarnation does not support it (U1).
+    pub(super) fn finalize(&mut self, version: Option<FeatureVersion>) -> Result<(), Refusal> {
+        let version = version.filter(|version| *version <= self.common_version()).ok_or(Refusal::Overtaken)?;
         self.feature_version = self.feature_version.max(version);
-        true
+        Ok(())
     }
 
     /// Returns the newest version that every current incarnation supports.
@@ -85,8 +81,7 @@ impl State {
     }
 
     fn target(&self) -> FeatureVersion {
-        let requested = self.keyspace.get(TARGET_KEY).and_then(|stored| parse(&stored.value));
-        requested.unwrap_or_default().max(self.feature_version)
+        self.keyspace.requested_version().unwrap_or_default().max(self.feature_version)
     }
 
     fn supported(&self) -> impl Iterator<Item = (NodeId, FeatureVersion)> {
@@ -100,16 +95,12 @@ impl State {
     }
 }
 
-fn parse(value: &[u8]) -> Option<FeatureVersion> {
-    str::from_utf8(value).ok()?.parse().ok().map(FeatureVersion::new)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::base::slots::SlotMap;
-    use crate::control::operation::{Decision, Outcome};
     use crate::control::state::{Birth, Command, Resumption, Saved};
+    use crate::control::types::operation::{Decision, Outcome};
 
     const OLD: FeatureVersion = OLDEST;
     const NEW: FeatureVersion = FeatureVersion::LATEST;
@@ -216,6 +207,7 @@ mod tests {
     fn a_replaced_store_must_confirm_again() {
         let stores = BTreeMap::from([(NodeId(1), 7), (NodeId(2), 8), (NodeId(3), 7)]);
         assert_eq!(confirmed().upgrade_step(NodeId(1), &stores), None);
-        assert_eq!(confirmed().upgrade_step(NodeId(2), &stores), Some(set("quorate:upgrade:2", &format!("{NEW} 8"))));
+        let (key, value) = ("quorate:upgrade:2".to_owned(), format!("{NEW} 8").into());
+        assert_eq!(confirmed().upgrade_step(NodeId(2), &stores), Some(Operation::Set { key, value, version: None }));
     }
 }

@@ -48,7 +48,7 @@ pub enum Stage {
 /// What the host must do about an outdated cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Call [`Core::raise_version`](crate::control::core::Core::raise_version), if this node votes.
+    /// Call [`Core::raise_version`](crate::control::consensus::Core::raise_version), if this node votes.
     Raise,
     /// Stop the node.
     Exit(TooOld<FeatureVersion>),

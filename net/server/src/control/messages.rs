@@ -138,34 +138,7 @@ pub(super) enum FromCore {
     /// The recipient may not join the cluster, or must leave it.
     Unwelcome(Unwelcome),
     /// The cluster's members and settings.
-    Roster {
-        version: u64,
-        /// The addresses that nodes have announced.
-        #[serde(rename = "doors")]
-        listeners: BTreeMap<NodeId, Doors>,
-        removed: Vec<NodeId>,
-        /// The upgrade status, with the index of the core's next event. Version 1 neither sends nor reads it.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        upgrade: Option<(u64, UpgradeStatus)>,
-        /// N, R, W and zones, with the same index.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        quorums: Option<(u64, QuorumPolicy)>,
-        /// The name and rules of each user, as of the same index.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        users: Option<(u64, Vec<(String, String)>)>,
-        /// The versions of the application's state machines, with the same index.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        machines: Option<(u64, MachineStatus)>,
-        /// The cache nodes, with the same index.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        caches: Option<(u64, Vec<NodeId>)>,
-        /// Absent below version 7.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        passwords: Option<Box<Passwords>>,
-        /// The newest version of the sender's build, while the cluster is below version 6. Earlier releases never send it.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        supported: Option<FeatureVersion>,
-    },
+    Roster(Box<Roster>),
     /// Answers [`ToCore::Join`].
     Join(Reply),
     /// The members and voters.
@@ -206,10 +179,41 @@ pub(super) enum FromCore {
     },
 }
 
+/// The cluster's members and settings.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Roster {
+    pub(super) version: u64,
+    /// The addresses that nodes have announced.
+    #[serde(rename = "doors")]
+    pub(super) listeners: BTreeMap<NodeId, Doors>,
+    pub(super) removed: Vec<NodeId>,
+    /// The upgrade status, with the index of the core's next event. Version 1 neither sends nor reads it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) upgrade: Option<(u64, UpgradeStatus)>,
+    /// N, R, W and zones, with the same index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) quorums: Option<(u64, QuorumPolicy)>,
+    /// The name and rules of each user, as of the same index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) users: Option<(u64, Vec<(String, String)>)>,
+    /// The versions of the application's state machines, with the same index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) machines: Option<(u64, MachineStatus)>,
+    /// The cache nodes, with the same index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) caches: Option<(u64, Vec<NodeId>)>,
+    /// Absent below version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) passwords: Option<Box<Passwords>>,
+    /// The newest version of the sender's build, while the cluster is below version 6. Earlier releases never send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) supported: Option<FeatureVersion>,
+}
+
 impl FromCore {
     pub(super) fn roster(state: &State) -> Self {
         let (roster, index, status) = (state.roster(), state.journal().next(), state.upgrade_status());
-        Self::Roster {
+        Self::Roster(Box::new(Roster {
             version: roster.version(),
             listeners: roster.doors().clone(),
             removed: roster.removed().iter().copied().collect(),
@@ -220,7 +224,7 @@ impl FromCore {
             passwords: Some(state.passwords()).filter(|it| !it.is_empty()).cloned().map(Box::new),
             supported: (status.version < OLDEST).then_some(FeatureVersion::LATEST),
             upgrade: Some((index, status)),
-        }
+        }))
     }
 
     /// Returns the full state, for a node that has just connected.

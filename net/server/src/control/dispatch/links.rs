@@ -11,7 +11,7 @@ use super::{Next, read};
 use crate::context::failure::FailureKind;
 use crate::context::greeting;
 use crate::control::joining::ClusterMap;
-use crate::control::messages::{FromCore, StoreInfo, ToCore};
+use crate::control::messages::{FromCore, Roster, StoreInfo, ToCore};
 use crate::control::{Control, events, upgrade, users};
 use crate::io::clock;
 use crate::io::transport::{Close, ConnId};
@@ -149,29 +149,7 @@ impl Control {
                 }
             }
             FromCore::Unwelcome(why) => env.shared.fail(FailureKind::Rejected, why.to_string()),
-            FromCore::Roster {
-                version,
-                listeners,
-                removed,
-                upgrade,
-                quorums,
-                users,
-                machines,
-                caches,
-                passwords,
-                supported,
-            } => {
-                // Before the users, whose index confirms both.
-                passwords.into_iter().for_each(|report| env.shared.security.keyring().record(&report));
-                if let Some((index, rules)) = users {
-                    users::record(env, index, &rules);
-                }
-                upgrade::record(env, quorums, machines);
-                self.upgrade.handle_status(env, upgrade, supported);
-                registration.check_machines(env);
-                membership.record_roster(env, version, &listeners, &removed);
-                membership.record_caches(caches);
-            }
+            FromCore::Roster(roster) => self.handle_roster(*roster),
             FromCore::Update { news, missing, is_closing, map, .. } => {
                 let (news, missing, map) = (news.into(), missing.into(), map.map(Into::into));
                 self.handle_updates(vec![GroupNews { news, missing, is_closing, map }]);
@@ -192,6 +170,22 @@ impl Control {
             | FromCore::Join(_)
             | FromCore::Invitation => {}
         }
+    }
+
+    fn handle_roster(&mut self, roster: Roster) {
+        let Self { env, registration, membership, .. } = self;
+        let Roster { version, listeners, removed, upgrade, quorums, users, machines, caches, passwords, supported } =
+            roster;
+        // Before the users, whose index confirms both.
+        passwords.into_iter().for_each(|report| env.shared.security.keyring().record(&report));
+        if let Some((index, rules)) = users {
+            users::record(env, index, &rules);
+        }
+        upgrade::record(env, quorums, machines);
+        self.upgrade.handle_status(env, upgrade, supported);
+        registration.check_machines(env);
+        membership.record_roster(env, version, &listeners, &removed);
+        membership.record_caches(caches);
     }
 
     /// Passes the configuration updates that are new to the CPUs, all at once.

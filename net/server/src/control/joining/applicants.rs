@@ -7,8 +7,8 @@ use std::sync::mpsc::{self, TryRecvError};
 use std::time::Duration;
 
 use quorate_client::wire::{Hello, Role};
-use quorate_engine::control::directory::{self, Directory};
-use quorate_engine::control::operation::Outcome;
+use quorate_engine::control::directory::Directory;
+use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::ids::NodeId;
 
 use super::{Application, ClusterMap, Reply, Step};
@@ -47,7 +47,7 @@ impl Applicants {
             (Ok(None), Step::Join(token)) => {
                 let deadline = env.now.saturating_add(CORE_TIMEOUT);
                 self.forget(conn);
-                self.0.push((conn, env.shared.exchange.call_core(directory::request_id(token), deadline)));
+                self.0.push((conn, env.shared.exchange.call_core(Operation::request_id(token), deadline)));
                 None
             }
         }
