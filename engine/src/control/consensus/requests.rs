@@ -14,7 +14,7 @@ use crate::control::state::{Activation, Command, Planned, Resumption, Saved, Sta
 use crate::control::types::keyspace::{self, Stored};
 use crate::control::types::operation::{Decision, Operation, Outcome, Refusal, Scope};
 use crate::control::types::record::Ask;
-use crate::control::types::reserved::{Query, Request};
+use crate::control::types::reserved::{Query, Request, needs_version};
 use crate::control::types::roster::RosterError;
 use crate::control::upgrade::OLDEST;
 use crate::util::flat::FlatMap;
@@ -122,8 +122,8 @@ impl<S: EraStore> Core<S> {
             Operation::AcceptLoss(_) if !is_hearing || !self.detector.knows_all(state.runs(), now) => return,
             Operation::AcceptLoss(scope) => accept_loss(state, &self.detector, scope, now).map(Decision::AcceptLoss),
             Operation::Report(events) => Ok(Decision::Report(events)),
-            // Until a new cluster has its version, a reserved key would be stored like any other. The sender retries.
-            Operation::Set { key, .. } if keyspace::is_own(&key) && !state.is_supported() => return,
+            // Until a new cluster has its version, such a key would be stored like any other. The sender retries.
+            Operation::Set { key, .. } if needs_version(&key) && !state.is_supported() => return,
             // A repetition that is in the log already must not be refused for what has changed since.
             Operation::Set { .. } if leadership.proposed.contains(&Proposal::Operation(from, number)) => return,
             Operation::Set { key, value, version } => match Request::decode(&key, &value) {

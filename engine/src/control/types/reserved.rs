@@ -188,6 +188,12 @@ impl Request {
     }
 }
 
+/// Whether the meaning of a write to `key` depends on the feature version.
+pub(in crate::control) fn needs_version(key: &str) -> bool {
+    [RESTORE_KEY, LOCATION_KEY, JOIN_KEY, VOTERS_KEY, PASSWORD_KEY, ORDER_KEY, QUORUM_KEY].contains(&key)
+        || [USER_PREFIX, ACTIVATION_PREFIX].iter().any(|prefix| key.starts_with(prefix))
+}
+
 // ---- operations ----
 
 impl Operation {
