@@ -1,6 +1,7 @@
 //! The engine's limits and defaults. A host fills in a [`Config`] and validates it into [`Settings`].
 
 mod lease;
+mod shims;
 mod timing;
 
 use core::time::Duration;
@@ -41,7 +42,7 @@ const SEGMENT_BYTES_MIN: usize = 256;
 /// Deadlines of keys that an engine handles in one turn, unless a node gives it a budget of time.
 pub const EXPIRIES_PER_TURN: usize = crate::base::scheduler::DEFAULT_STEPS;
 
-/// The engine's configuration. All durations are on the host's monotonic clock.
+/// The engine's configuration. The defaults are those of a node. All durations are on the host's monotonic clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Memory of the log of one CPU, in bytes: a whole number of segments, at least 16.
@@ -76,10 +77,17 @@ pub struct Config {
     pub chunks_in_flight: u32,
     /// Most snapshot bytes sent per second, over all groups led here.
     pub copy_rate: usize,
+    /// Whether snapshots may exceed `copy_rate` with the time that requests leave.
+    pub has_adaptive_copy_rate: bool,
+    /// How long a leader may hold entries back from the followers that a commit does not need, to send them in batches. With
+    /// zero, all followers get them at once.
+    pub batch_interval: Duration,
     /// How long a request waits before its outcome is unknown, from when the leader received it.
     pub request_timeout: Duration,
     /// Length of the read lease, from when the append it rests on was sent.
     pub read_lease: Duration,
+    /// Whether `read_lease` is only an upper bound, and leaders ask for the lease that their reads need.
+    pub is_lease_adaptive: bool,
     /// How long a leader waits for a silent write quorum before it refuses requests. At least the read lease, so that
     /// distant members can respond in time.
     pub quorum_silence: Duration,
@@ -128,8 +136,11 @@ impl Default for Config {
             chunk_bytes: 16 << 10,
             chunks_in_flight: 8,
             copy_rate: 12 << 20,
+            has_adaptive_copy_rate: true,
+            batch_interval: Duration::from_millis(2),
             request_timeout: Duration::from_secs(5),
             read_lease: Duration::from_millis(100),
+            is_lease_adaptive: true,
             quorum_silence: Duration::from_millis(150),
             commit_notice: Duration::from_micros(100),
             probe_after: Duration::from_millis(200),
@@ -176,12 +187,9 @@ pub enum ConfigError {
 pub struct Settings {
     config: Config,
     machines: Machines,
-    batch_interval: Duration,
     configured: BaseTimeouts,
-    is_resending: bool,
-    has_adaptive_copy_rate: bool,
     round_trip: Duration,
-    is_lease_adaptive: bool,
+    is_resending: bool,
     short_lease: ShortLease,
 }
 
@@ -231,6 +239,7 @@ impl Config {
         let lease = micros(self.read_lease);
         check("quorum_silence in µs", micros(self.quorum_silence), lease, 3_600_000_000)?;
         check("commit_notice in µs", micros(self.commit_notice), 0, 1_000_000)?;
+        check("batch_interval in µs", micros(self.batch_interval), 0, 1_000_000)?;
         check("probe_after in µs", micros(self.probe_after), 1_000, 60_000_000)?;
         check("ask_again in µs", micros(self.ask_again), 1_000, 60_000_000)?;
         check("scrub_keys", self.scrub_keys, 0, 1 << 20)?;
@@ -241,43 +250,19 @@ impl Config {
         Ok(Settings {
             configured: BaseTimeouts::of(&self),
             round_trip: Duration::ZERO,
-            is_lease_adaptive: false,
             short_lease: ShortLease::new(1, self.read_lease),
             config: self,
             machines: Machines::default(),
-            batch_interval: Duration::ZERO,
-            is_resending: false,
-            has_adaptive_copy_rate: false,
+            is_resending: true,
         })
     }
 }
 
 impl Settings {
-    /// Turns on what a node runs unless its operator turns it off. The daemon and the simulator both start from this.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_node_defaults(self) -> Self {
-        self.with_lazy_followers(Duration::from_millis(2))
-            .with_resending(true)
-            .with_adaptive_lease(true)
-            .with_adaptive_copy_rate(true)
-    }
-
     /// Sets the application's state machines. They take calls after [`Engine::set_machine_versions`](crate::engine::Engine::set_machine_versions).
     #[must_use]
     pub fn with_machines(self, machines: Machines) -> Self {
         Self { machines, ..self }
-    }
-
-    /// Has leaders send entries at once only to the followers that a commit needs, and to the others in batches, at most
-    /// `interval` later. Takes effect from feature version 4. With zero, the default, all followers get them at once.
-    #[must_use]
-    pub fn with_lazy_followers(self, interval: Duration) -> Self {
-        Self { batch_interval: interval, ..self }
-    }
-
-    pub(crate) fn batch_interval(&self) -> Duration {
-        self.batch_interval
     }
 
     /// Returns the application's state machines.
@@ -289,70 +274,6 @@ impl Settings {
     #[expect(deprecated, reason = "`machine` keeps working")]
     pub(crate) fn application(&self) -> Application<'_> {
         Application { maker: self.machine.as_ref(), machines: Some(&self.machines) }
-    }
-
-    /// Does nothing. From feature version 4, the blocked clients of all shards always take turns.
-    #[deprecated(note = "it has no effect; remove the call")]
-    #[must_use]
-    pub fn with_fair_waiters(self, _has_fair_waiters: bool) -> Self {
-        self
-    }
-
-    /// Does nothing. The scrub always verifies a slot of small values at once.
-    #[deprecated(note = "it has no effect; remove the call")]
-    #[must_use]
-    pub fn with_scrub_by_slot(self, _is_scrubbing_by_slot: bool) -> Self {
-        self
-    }
-
-    /// Does nothing. A script never waits for the commit of a transaction in its batch, and a pipelined read may be logged.
-    #[doc(hidden)]
-    #[deprecated(note = "it has no effect; remove the call")]
-    #[must_use]
-    pub fn with_busy_slots(self, _has_busy_slots: bool) -> Self {
-        self
-    }
-
-    /// Does nothing. A leader always answers a read once its lease covers the read's arrival.
-    #[deprecated(note = "it has no effect; remove the call")]
-    #[must_use]
-    pub fn with_confirmed_reads(self, _is_confirming_reads: bool) -> Self {
-        self
-    }
-
-    /// Has a shard finish the writes that a leader leaves unanswered, from feature version 4. Not for an engine without a shard.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_resending(self, is_resending: bool) -> Self {
-        Self { is_resending, ..self }
-    }
-
-    #[inline]
-    pub(crate) fn is_resending(&self) -> bool {
-        self.is_resending
-    }
-
-    /// Lets snapshots exceed `copy_rate` with the time that requests leave.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_adaptive_copy_rate(self, has_adaptive_copy_rate: bool) -> Self {
-        Self { has_adaptive_copy_rate, ..self }
-    }
-
-    pub(crate) fn has_adaptive_copy_rate(&self) -> bool {
-        self.has_adaptive_copy_rate
-    }
-
-    /// Makes `read_lease` an upper bound: from feature version 5, leaders ask only for the lease that their reads need.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_adaptive_lease(self, is_lease_adaptive: bool) -> Self {
-        Self { is_lease_adaptive, ..self }
-    }
-
-    #[inline]
-    pub(crate) fn is_lease_adaptive(&self) -> bool {
-        self.is_lease_adaptive
     }
 
     /// Fits the short lease to the number of groups that a CPU starts with.
@@ -407,7 +328,7 @@ impl Settings {
         4 * (self.key_bytes_max + self.value_bytes_max + ENTRY_OVERHEAD_BYTES)
     }
 
-    /// Returns the size above which a command needs a large entry, and so feature version 5.
+    /// Returns the size above which a command needs a large entry.
     pub(crate) fn regular_bytes_max(&self) -> usize {
         self.command_bytes_max().min(self.uncommitted_bytes_max()).min(BODY_BYTES_MAX)
     }
@@ -466,6 +387,13 @@ impl GroupConfig {
     #[must_use]
     pub fn undecided(group: GroupId, slots: SlotRange) -> Self {
         Self { group, slots, epoch: Epoch(0), loss_gen: 0, leader: NodeId(0), members: Vec::new(), write_quorum: 1 }
+    }
+
+    /// Returns the configuration in which every member is this incarnation of its node.
+    #[must_use]
+    pub fn with_incarnation(mut self, incarnation: Incarnation) -> Self {
+        self.members.iter_mut().for_each(|member| member.incarnation = Some(incarnation));
+        self
     }
 
     /// Whether any incarnation of `node` is a member.

@@ -20,7 +20,6 @@
 //! refused. When the log is full, the oldest applied segment of any group is freed.
 
 mod alarms;
-mod compat;
 mod containment;
 mod content;
 mod copies;
@@ -48,6 +47,7 @@ mod requests;
 mod saving;
 mod scrub;
 mod serials;
+mod shims;
 mod versions;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -149,7 +149,7 @@ pub struct Engine {
     turned: Option<Vec<usize>>,
     /// What other threads may answer, by position; empty if there are none.
     offers: Vec<Offers>,
-    /// See [`Engine::contain_panics`].
+    /// Whether a panic in the code of one group takes only that replica out of service, instead of reaching the host.
     is_containing: bool,
     panics: Vec<ContainedPanic>,
     /// Stays set if a cutover panics, when some slots may be in no group.
@@ -158,6 +158,14 @@ pub struct Engine {
 
 impl Engine {
     /// Creates the engine of one CPU with the groups that live on it.
+    ///
+    /// A host with a consistent core gives [undecided](GroupConfig::undecided) groups, and passes in the core's updates. Its
+    /// peers may run the previous release, so the engine produces nothing newer until [`Engine::advance_feature_version`].
+    /// A panic in one group is [contained](Engine::take_panics).
+    ///
+    /// A host without a core gives each group's first configuration, [with incarnations](GroupConfig::with_incarnation), and
+    /// must never start an incarnation twice. The engine uses the latest feature version. A panic reaches the host, because
+    /// nothing could replace the replica.
     ///
     /// Cost: touches all the memory of the log, so that nothing is faulted in later.
     ///
@@ -171,6 +179,8 @@ impl Engine {
             assert!(positions.get(group).is_none(), "{group:?} is listed twice");
             positions.insert(group, position);
         }
+        let has_core = groups.iter().all(|group| group.members.is_empty());
+        let first: Vec<GroupConfig> = groups.iter().filter(|group| group.leader_replica().is_some()).cloned().collect();
         let groups = groups.into_iter().enumerate();
         let groups: Vec<Group> =
             groups.map(|(position, group)| Group::new(group, position, me.node, &shared.settings)).collect();
@@ -193,12 +203,19 @@ impl Engine {
             followed: None,
             turned: None,
             offers: Vec::new(),
-            is_containing: false,
+            is_containing: has_core,
             panics: Vec::new(),
             is_cutting_over: false,
         };
+        engine.defer_applying();
+        engine.shared.memory.allow_overdraft();
         for position in 0..engine.groups.len() {
             engine.mark_dirty(position);
+        }
+        for active in first {
+            engine.advance_feature_version(FeatureVersion::LATEST);
+            let update = News { version: 1, active, pending: None, learners: Vec::new() };
+            engine.handle_config_update(Instant(0), update.active.group, &update, false);
         }
         engine
     }
@@ -216,19 +233,9 @@ impl Engine {
         self.shared.me = replica;
     }
 
-    /// As [`Engine::new`], for a host that drives it through a shard: the daemon or the simulator.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn for_node(settings: Settings, me: ReplicaId, groups: Vec<GroupConfig>) -> Self {
-        let mut engine = Self::new(settings, me, groups);
-        engine.defer_applying();
-        engine.allow_overdraft();
-        engine
-    }
-
     /// Records that every node of the cluster supports `version`. A lower version than before is ignored.
     ///
-    /// Until this is called, the engine produces nothing that feature version 3 or later has added.
+    /// A host with a core passes on the version that the core reports.
     #[inline]
     pub fn advance_feature_version(&mut self, version: FeatureVersion) {
         self.shared.feature_version = self.shared.feature_version.max(version);
@@ -358,10 +365,9 @@ impl Engine {
             || !self.shared.garbage.is_empty()
             || self.has_due_sweep()
             || self.shared.pace.has_work(&self.shared.settings)
-            || self.shared.applying.behind_since().is_some()
             || !self.shared.outputs.is_empty()
             || self.has_ready_evaluations()
-            || self.deferred.as_ref().is_some_and(|due| !due.is_empty())
+            || self.is_behind()
     }
 
     /// Refuses all blocked lease requests and blocking reads, so that they do not delay shutdown.
@@ -516,9 +522,6 @@ impl Engine {
     #[inline(never)]
     fn handle_message(&mut self, now: Instant, envelope: &Envelope<'_>) {
         let Some(position) = self.position(envelope.group) else { return };
-        if envelope.message.is_bundle() {
-            return self.refuse_bundle(envelope.from, position, &envelope.message);
-        }
         if self.is_for_cache(now, position, envelope) {
             return;
         }
@@ -739,7 +742,7 @@ fn shared_by(groups: &[GroupConfig], settings: Settings, me: ReplicaId) -> Share
         settings: settings.with_group_count(groups.len()),
         me,
         outboxes: Default::default(),
-        feature_version: FeatureVersion::V1,
+        feature_version: FeatureVersion::V6,
         machine_versions: BTreeMap::new(),
         runs_chores: true,
         outputs: OutputQueue::default(),

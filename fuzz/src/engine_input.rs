@@ -24,7 +24,6 @@ use quorate::wire::{About, BodyLimits, Stage, decode, encode_message};
 use quorate_engine::config::{Config, Placement};
 use quorate_engine::engine::{Engine, Input};
 use quorate_engine::entry::Entries;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::custom::{Machine, Machines};
@@ -49,10 +48,6 @@ pub fn check(data: &[u8]) {
     }
     let mut script = Script::new(data);
     let mut host = Host::new();
-    // The first step does not depend on this bit.
-    if data.first().is_some_and(|byte| byte & 0x40 != 0) {
-        host.engine.advance_feature_version(FeatureVersion::LATEST);
-    }
     while !script.is_at_end() {
         host.step(&mut script);
     }
@@ -88,7 +83,8 @@ impl Host {
         let slots = SlotMap::new(PARTITIONS).expect("a power of two");
         let nodes = vec![PEERS[0], ME, PEERS[1]];
         let placement = Placement::new(slots, nodes, 3, 2).expect("three nodes hold three replicas");
-        let groups = (0..GROUPS).map(|group| placement.group(group_id(group))).collect();
+        let groups =
+            (0..GROUPS).map(|group| placement.group(group_id(group)).with_incarnation(me.incarnation)).collect();
         let settings = config().build().expect("small and valid").with_machines(Machines::default().with::<Echo>());
         let mut engine = Engine::new(settings, me, groups);
         engine.set_machine_versions([(Echo::NAME.to_owned(), 1)].into());
@@ -135,7 +131,8 @@ impl Host {
         let node = PEERS[peer];
         let input = match (script.byte() % 8, self.connected[peer]) {
             (0..=3, None) => {
-                self.incarnation += u64::from(script.byte() % 2);
+                // Only the first incarnations are members.
+                self.incarnation += u64::from(script.byte() >= 224);
                 self.connected[peer] = Some(Incarnation(self.incarnation));
                 Input::PeerConnected(ReplicaId { node, incarnation: Incarnation(self.incarnation) })
             }

@@ -13,7 +13,6 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quorate_engine::config::{Config, Placement};
 use quorate_engine::control::record::News;
 use quorate_engine::engine::Engine;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::feed::{self, Batch, Cursor, Page, Query, Read, Request, Start, Step};
 use quorate_engine::ids::{CpuId, GroupId, Incarnation, NodeId, ReplicaId};
 use quorate_engine::machine::command::{Command, Op, push_item};
@@ -62,11 +61,10 @@ fn shard(host: &mut Peers) -> Shard<()> {
     let me = ReplicaId { node: NodeId(1), incarnation: Incarnation(1) };
     let map = SlotMap::new(2).expect("a power of two");
     let placement = Placement::new(map, vec![me.node, OTHER], 1, 1).expect("each node holds one replica");
-    let groups = [0, 1].map(|group| placement.group(GroupId(group)));
+    let groups = [0, 1].map(|group| placement.group(GroupId(group)).with_incarnation(me.incarnation));
     let own = groups.iter().filter(|group| group.has_node(me.node)).cloned().collect();
     let config = Config { log_bytes: 16 << 12, segment_bytes: 1 << 12, value_bytes_max: 4096, ..Config::default() };
-    let mut engine = Engine::new(Config { key_bytes_max: 256, ..config }.build().expect("small and valid"), me, own);
-    engine.advance_feature_version(FeatureVersion::LATEST);
+    let engine = Engine::new(Config { key_bytes_max: 256, ..config }.build().expect("small and valid"), me, own);
     let mut shard = Shard::new(engine, Versions::new(""), map, KeyRules::default());
     for active in groups {
         let group = active.group;

@@ -75,12 +75,11 @@ impl Node {
         let map = SlotMap::new(PARTITIONS).expect("a power of two");
         let placement = Placement::new(map, vec![me.node], 1, 1).expect("one node holds one replica");
         let groups = [b"a", b"b"].map(|key| map.group_of(slot_of(key)));
-        let configs = groups.map(|group| placement.group(group)).into();
+        let configs = groups.map(|group| placement.group(group).with_incarnation(me.incarnation)).into();
         let settings =
             Config { log_bytes: 16 << 12, segment_bytes: 1 << 12, value_bytes_max: 4096, ..Config::default() };
         let settings = Config { key_bytes_max: 256, memory_bytes_max: 1 << 20, ..settings };
-        let mut engine = Engine::new(settings.build().expect("small and valid"), me, configs);
-        engine.advance_feature_version(FeatureVersion::LATEST);
+        let engine = Engine::new(settings.build().expect("small and valid"), me, configs);
         let server = Server { now_us: WALL_START_NS / 1000, password: (choice & 2 != 0).then(|| Password::new(b"a")) };
         let record = ClientRecord::new(9, "127.0.0.1:40009".to_owned(), "127.0.0.1:7400".to_owned(), server.now_us);
         let session = families::session(record, &server);

@@ -55,7 +55,7 @@ impl LeaseLength {
     #[inline]
     pub(crate) fn decode(sent: Instant, settings: &Settings) -> (Instant, Self) {
         match u8::try_from(sent.0 >> TIME_BITS) {
-            Ok(tag) if tag >= STEPS && settings.is_lease_adaptive() => {
+            Ok(tag) if tag >= STEPS && settings.is_lease_adaptive => {
                 (Instant(sent.0 & ((1 << TIME_BITS) - 1)), Self(tag - STEPS))
             }
             Ok(_) | Err(_) => (sent, Self::FULL),
@@ -103,7 +103,7 @@ mod tests {
     use crate::config::Config;
 
     fn adaptive() -> Settings {
-        Config::default().build().unwrap().with_node_defaults()
+        Config::default().build().unwrap()
     }
 
     #[test]
@@ -127,7 +127,8 @@ mod tests {
 
     #[test]
     fn a_node_with_a_fixed_lease_grants_it_whatever_is_asked() {
-        let (sent, fixed) = (LeaseLength::NONE.encode(Instant(7)), adaptive().with_adaptive_lease(false));
+        let fixed = Config { is_lease_adaptive: false, ..Config::default() }.build().unwrap();
+        let sent = LeaseLength::NONE.encode(Instant(7));
         assert_eq!(LeaseLength::decode(sent, &fixed), (sent, LeaseLength::FULL));
     }
 

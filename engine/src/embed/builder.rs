@@ -1,5 +1,6 @@
 //! Configuration and startup of an embedded cluster.
 
+use core::time::Duration;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::thread;
@@ -17,7 +18,6 @@ use super::followers::{self, Follower, Followers};
 use super::idle::{Bed, PollPolicy};
 use super::link::{link, shared_link};
 use super::reader::Reader;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
 use crate::base::slots::{SLOT_COUNT, SlotMap};
 use crate::base::time::Instant;
@@ -121,6 +121,7 @@ impl Builder {
     }
 
     /// Sets the limits of each replica. Replication windows are capped to fit the rings between replicas.
+    /// Followers are never lazy, and the read lease has a fixed length.
     #[must_use]
     pub fn config(self, config: Config) -> Self {
         Self { config, ..self }
@@ -235,7 +236,9 @@ impl Builder {
         let ring_bytes = self.ring_bytes.next_power_of_two();
         let window_bytes = self.config.window_bytes.min(ring_bytes / 2 / partitions).max(256);
         let append_bytes_max = self.config.append_bytes_max.min(ring_bytes / 8).clamp(256, APPEND_BYTES_MAX);
-        let settings = Config { window_bytes, append_bytes_max, ..self.config.clone() }.build()?;
+        // The followers share a ring, so batches save nothing. There is no failover for a short lease to speed up.
+        let config = Config { batch_interval: Duration::ZERO, is_lease_adaptive: false, ..self.config.clone() };
+        let settings = Config { window_bytes, append_bytes_max, ..config }.build()?;
         Ok((settings.with_machines(self.machines.clone()), map))
     }
 
@@ -278,7 +281,7 @@ impl Builder {
         let work = move || -> Vec<NodeStatus> {
             let replicas = ends.into_iter().map(|(replica, outlet)| {
                 let mut engine = Engine::new(settings_inside.clone(), replica, groups_inside.clone());
-                engine.advance_feature_version(FeatureVersion::LATEST);
+                engine.apply_at_once();
                 let _ = engine.handle(Instant(0), Input::PeerConnected(leader));
                 Follower { node: replica.node, engine, outlet, now: Instant(0) }
             });
@@ -288,7 +291,7 @@ impl Builder {
         let thread = spawn(format!("{}-follow", self.name), self.cpus.map(|cpus| cpus[1]), work)?;
         let followers = Worker { inbox: followers_inbox, stop: || followers::Ask::Stop, thread: Some(thread) };
         let mut engine = Engine::new(settings, leader, groups);
-        engine.advance_feature_version(FeatureVersion::LATEST);
+        engine.apply_at_once();
         engine.disable_chores();
         engine.set_machine_versions(self.machines.versions().map(|(name, all)| (name.into(), *all.end())).collect());
         if !self.machines.is_empty() {
@@ -320,7 +323,7 @@ fn groups(map: SlotMap) -> Vec<GroupConfig> {
         epoch: Epoch(1),
         loss_gen: 0,
         leader: NODES[0],
-        members: NODES.iter().map(|node| Member { node: *node, incarnation: None }).collect(),
+        members: NODES.iter().map(|node| Member { node: *node, incarnation: Some(INCARNATION) }).collect(),
         write_quorum: WRITE_QUORUM,
     };
     (0..map.group_count()).map(GroupId).map(group).collect()

@@ -200,7 +200,7 @@ impl Driver {
             // The outputs stay queued until the end of the first turn.
             let _ = driver.engine.handle(now, Input::PeerConnected(peer.replica));
         }
-        // Bootstrap takes one round trip per group. The followers are already running.
+        // Each group serves once its first entry is committed. The followers are already running.
         while !driver.is_serving() {
             if !driver.turn(|_| {}) {
                 std::thread::yield_now();

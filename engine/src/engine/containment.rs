@@ -18,17 +18,10 @@ use super::Engine;
 use crate::group::{ContainedPanic, Group, Shared, Trigger};
 
 impl Engine {
-    /// From now on, a panic in the code of one group takes only that replica out of service. By default it reaches the caller.
+    /// Takes the panics that were contained since the last call. A host with a core must call this after each turn.
     ///
-    /// The host must call [`Engine::take_panics`] after each turn.
-    #[doc(hidden)]
-    pub fn contain_panics(&mut self) {
-        self.is_containing = true;
-    }
-
-    /// Takes the panics that were contained since the last call. The request that was in hand may have got no reply: once the
-    /// outputs are performed, the host must end all unanswered requests of these groups, as having an unknown outcome.
-    #[doc(hidden)]
+    /// The request that was in hand may have got no reply: once the outputs are performed, the host must end all unanswered
+    /// requests of these groups, as having an unknown outcome.
     #[inline]
     pub fn take_panics(&mut self) -> Vec<ContainedPanic> {
         core::mem::take(&mut self.panics)
@@ -146,8 +139,13 @@ impl Engine {
 
 #[cfg(feature = "testing")]
 impl Engine {
+    /// Sets whether a panic in a group's code is contained. A test turns that off, so that it fails on a panic.
+    pub fn set_containing(&mut self, is_containing: bool) {
+        self.is_containing = is_containing;
+    }
+
     /// Contains a panic of a group between two inputs, as if it `is_applying` an entry or else as if it had only read its state.
-    /// No request loses its reply. Other panics are still contained only after [`Engine::contain_panics`]. End the turn afterwards.
+    /// No request loses its reply. End the turn afterwards.
     /// Returns whether this node has such a replica.
     pub fn inject_panic(&mut self, group: crate::base::ids::GroupId, is_applying: bool) -> bool {
         let Some(position) = self.position(group) else { return false };

@@ -66,12 +66,17 @@ impl Deferred {
 impl Engine {
     /// Lets replicas apply in slices, and followers in a later turn than they acknowledge. With many groups followers do not wait, as
     /// they would be evicted from the processor's cache in between.
-    #[doc(hidden)]
-    pub fn defer_applying(&mut self) {
+    pub(super) fn defer_applying(&mut self) {
         let len = self.groups.len();
         let deferred = Deferred { queue: VecDeque::with_capacity(len), is_queued: vec![false; len] };
         self.deferred = (!self.has_many_groups()).then_some(deferred);
         self.slice_applying(FEW_STEPS);
+    }
+
+    /// Has each turn apply all that is committed, for a host that has no other work to interleave.
+    #[cfg(any(feature = "embed", feature = "testing"))]
+    pub(crate) fn apply_at_once(&mut self) {
+        (self.deferred, self.shared.applying) = Default::default();
     }
 
     /// Lets replicas apply in slices. A turn applies `few_steps` without the job.
@@ -89,6 +94,12 @@ impl Engine {
     #[inline]
     pub fn set_idle(&mut self, is_idle: bool) {
         self.shared.scheduler.set_idle(is_idle);
+    }
+
+    /// Whether a later turn has committed entries to apply.
+    #[inline]
+    pub(crate) fn is_behind(&self) -> bool {
+        self.shared.applying.behind_since().is_some() || self.deferred.as_ref().is_some_and(|due| !due.is_empty())
     }
 
     /// Whether the keys of a group cannot be read, because an entry is half applied.

@@ -68,7 +68,11 @@ mod tests {
         };
         let me = ReplicaId { node: NodeId(1), incarnation: Incarnation(1) };
         let placement = Placement::new(SlotMap::new(2).expect("in range"), vec![me.node], 1, 1).expect("one replica");
-        Engine::new(config.build().expect("valid settings"), me, vec![placement.group(GROUP)])
+        Engine::new(
+            config.build().expect("valid settings"),
+            me,
+            vec![placement.group(GROUP).with_incarnation(me.incarnation)],
+        )
     }
 
     fn handle(engine: &mut Engine, now: Instant, token: Token, command: &Command<'_>) {

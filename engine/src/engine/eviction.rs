@@ -1,7 +1,6 @@
 //! What the engine offers to the eviction of its shard.
 
 use super::Engine;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, LogIndex};
 use crate::base::time::Instant;
 use crate::group::{Group, Shared};
@@ -22,9 +21,6 @@ impl Engine {
     /// Returns how many bytes eviction should free, including those that it has in flight.
     #[inline]
     pub(crate) fn eviction_demand(&self) -> usize {
-        if self.shared.feature_version < FeatureVersion::V4 {
-            return 0;
-        }
         let Shared { used_bytes, reserved_bytes, eviction, .. } = &self.shared;
         let for_held =
             eviction.ceiling_bytes.map_or(0, |ceiling| (used_bytes + reserved_bytes).saturating_sub(ceiling));
@@ -111,8 +107,8 @@ mod tests {
             ..Config::default()
         };
         let own = ReplicaId { node, incarnation: Incarnation(1) };
-        let mut engine = Engine::new(config.build().unwrap(), own, vec![placement.group(GROUP)]);
-        engine.advance_feature_version(FeatureVersion::V4);
+        let mut engine =
+            Engine::new(config.build().unwrap(), own, vec![placement.group(GROUP).with_incarnation(own.incarnation)]);
         end_turn(&mut engine);
         for key in [b"a", b"b"] {
             submit(&mut engine, set(key, &VALUE.repeat(scale)));

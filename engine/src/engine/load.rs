@@ -12,7 +12,6 @@
 use core::time::Duration;
 
 use super::Engine;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
@@ -227,8 +226,7 @@ impl Engine {
         for (group, needs_review) in self.groups.iter().zip(&mut self.needs_review).filter(|(_, needs)| **needs) {
             if group.is_unled(&self.shared, now) {
                 let only_lacks_quorum = group.leads() && !group.is_unfit(&self.shared, now);
-                let is_listed_twice = only_lacks_quorum && self.shared.feature_version >= FeatureVersion::V6;
-                unled.extend(core::iter::repeat_n(group.id(), 1 + usize::from(is_listed_twice)));
+                unled.extend(core::iter::repeat_n(group.id(), 1 + usize::from(only_lacks_quorum)));
             } else {
                 *needs_review = group.is_waiting_leader();
             }
@@ -266,9 +264,6 @@ impl Engine {
         let meter = &mut self.meter;
         sample.ingress.clone_from(&meter.ingress);
         meter.ingress.fill([0; 2]);
-        if self.shared.feature_version < FeatureVersion::V4 {
-            sample.ingress.clear();
-        }
         sample.keys.clone_from(&meter.keys);
         sample.keys.truncate(core::mem::take(&mut meter.key_count));
         sample.groups.clear();

@@ -1,23 +1,21 @@
 //! What the engine offers to the host of the application's [state machines](crate::machine::custom).
 //!
 //! # Bounds
-//! One round of chores has at most [`FAULTS_MAX`] reports and [`UPGRADES_MAX`] upgrades. From feature version 5 the reports
-//! are bounded for each group instead, by [`Instances::disputes`].
+//! One round of chores has at most [`UPGRADES_MAX`] upgrades. For each group it has at most [`FREEZES_MAX`] freezes to save, and
+//! the reports that [`Instances::disputes`] allows.
 
 mod disputes;
 
 use core::time::Duration;
-use std::collections::BTreeSet;
 
 use self::disputes::Disputes;
 use super::Engine;
-use crate::base::feature::FeatureVersion;
 use crate::base::time::Instant;
 use crate::group::Group;
 use crate::machine::custom::{ActiveVersions, Chore, InstanceCounts, Instances, MachineReport};
 
 const ROUND: Duration = Duration::from_millis(50);
-const FAULTS_MAX: usize = 32;
+const FREEZES_MAX: usize = 32;
 const UPGRADES_MAX: usize = 256;
 
 impl Engine {
@@ -85,18 +83,12 @@ impl Engine {
 pub(crate) struct Chores {
     /// `None` on a node without machines.
     due_at: Option<Instant>,
-    /// The keys whose faults were reported in the last round.
-    reported: BTreeSet<Vec<u8>>,
     disputes: Disputes,
 }
 
 impl Chores {
     pub(crate) fn new(engine: &Engine) -> Self {
-        Self {
-            due_at: (!engine.settings().machines().is_empty()).then_some(Instant(0)),
-            reported: BTreeSet::new(),
-            disputes: Disputes::default(),
-        }
+        Self { due_at: (!engine.settings().machines().is_empty()).then_some(Instant(0)), disputes: Disputes::default() }
     }
 
     #[inline]
@@ -108,26 +100,10 @@ impl Chores {
     /// repaired here.
     pub(crate) fn take(&mut self, engine: &mut Engine, now: Instant, on_repair: impl FnMut(&[u8])) -> Vec<Chore> {
         self.due_at = Some(now.saturating_add(ROUND));
-        let mut chores = if engine.feature_version() >= FeatureVersion::V5 {
-            self.disputes.advance(engine, now, on_repair)
-        } else {
-            self.freezes(engine)
-        };
-        chores.extend(engine.instances().flat_map(|(_, it)| it.unsaved_freezes(FAULTS_MAX)));
+        let mut chores = self.disputes.advance(engine, now, on_repair);
+        chores.extend(engine.instances().flat_map(|(_, it)| it.unsaved_freezes(FREEZES_MAX)));
         let led = engine.instances().filter(|(group, _)| group.leads());
         chores.extend(led.flat_map(|(_, it)| it.upgrades(&engine.shared.machine_versions)).take(UPGRADES_MAX));
-        chores
-    }
-
-    fn freezes(&mut self, engine: &Engine) -> Vec<Chore> {
-        let faults = engine.instances().flat_map(|(_, instances)| instances.faults());
-        let mut chores: Vec<Chore> = faults.take(FAULTS_MAX).collect();
-        let known = core::mem::take(&mut self.reported);
-        for Chore { write, fault, .. } in &mut chores {
-            let key = write.command().key;
-            fault.take_if(|_| known.contains(key));
-            self.reported.insert(key.to_vec());
-        }
         chores
     }
 }

@@ -39,12 +39,6 @@ impl Compaction {
 }
 
 impl Engine {
-    /// Lets writes that drain, such as deliveries to a consumer group, exceed the limits on memory a little.
-    #[doc(hidden)]
-    pub fn allow_overdraft(&mut self) {
-        self.shared.memory.allow_overdraft();
-    }
-
     /// Records this CPU's share of a node's latest report, or that there is none any more. The node may be this one.
     #[doc(hidden)]
     pub fn set_memory_pressure(&mut self, node: NodeId, mut pressure: Option<Pressure>) {

@@ -5,7 +5,7 @@ use crate::base::ids::GroupId;
 use crate::group::outboxes::{Outboxes, Retained};
 
 impl Engine {
-    /// Has leaders leave their messages to the shard, from feature version 5.
+    /// Has leaders leave their messages to the shard.
     pub(crate) fn enable_message_relay(&mut self) {
         self.shared.outboxes.enable_relay(self.shared.settings.log_bytes);
     }

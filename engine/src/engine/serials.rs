@@ -47,6 +47,15 @@ impl Engine {
         core::mem::take(&mut self.shared.serials.superseded)
     }
 
+    /// Ends the writes of a deposed leader whose entries were replaced, as having an unknown outcome. A host with a core calls
+    /// this after each turn, unless it has a shard, which resends them.
+    pub fn give_up_superseded(&mut self) -> Outputs<'_> {
+        for write in self.take_superseded() {
+            let _ = self.give_up(&write);
+        }
+        Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
+    }
+
     pub(crate) fn give_up(&mut self, write: &Superseded) -> Outputs<'_> {
         self.shared.outputs.reply(write.token, Ended::Unknown { id: write.id });
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
@@ -63,7 +72,7 @@ mod tests {
     /// Otherwise the shard would answer reads at once, beside the script.
     #[test]
     fn a_write_may_be_queued_for_as_long_as_a_script_is_suspended() {
-        let (mut cluster, leader) = (Cluster::start_with_core(3, 1, 3, 2, Config::default()), NodeId(1));
+        let (mut cluster, leader) = (Cluster::start(3, 1, 3, 2, Config::default()), NodeId(1));
         cluster.run_for(5);
         suspend_scripts(cluster.engine_mut(leader), 100);
         let script = cluster.submit(Counting::Add.of("n").command());

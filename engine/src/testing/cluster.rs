@@ -1,10 +1,6 @@
 //! The harness for scenario tests: a single-threaded cluster of engines, with ordered links that can be cut.
 //!
 //! The test delivers every message, advances the clock and ends turns. Nodes are numbered from 1, and each has one CPU.
-//!
-//! A second process started with the same node id is a *twin*, which the harness addresses separately. As in the
-//! daemon, a process has one connection per node. When another incarnation connects, the previous connection is closed,
-//! which its peer notices after reading the messages already sent.
 
 mod chores;
 mod control;
@@ -14,14 +10,13 @@ mod quorums;
 mod stops;
 mod words;
 
-use core::time::Duration;
 use std::collections::VecDeque;
 
 use crate::base::feature::FeatureVersion;
-use crate::base::ids::{EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
+use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, NodeId, ReplicaId};
 use crate::base::slots::{SlotMap, slot_of};
 use crate::base::time::Instant;
-use crate::config::{Config, GroupConfig, Placement};
+use crate::config::{Config, GroupConfig, Settings};
 use crate::control::record::Ask;
 use crate::control::state::Command::Register;
 use crate::control::state::{Birth, State};
@@ -65,22 +60,17 @@ enum Parcel {
 /// A cluster of engines that a test drives step by step.
 #[derive(Debug)]
 pub struct Cluster {
-    placement: Placement,
-    /// The consistent core, if there is one. Its messages take no time.
-    core: Option<State>,
+    /// The consistent core. Its messages take no time.
+    core: State,
+    slots: SlotMap,
     /// Whether learners that have caught up stay learners.
     keeps_learners: bool,
     /// Nodes that the core cannot reach.
     untold: FlatSet<NodeId>,
     config: Config,
-    /// Zero unless followers are lazy.
-    batch_interval: Duration,
-    /// The nodes whose read lease is adaptive.
-    adaptive: Vec<NodeId>,
-    has_adaptive_copy_rate: bool,
     feature_version: FeatureVersion,
-    /// The running processes, by address: the node id, or a twin's own id.
     machines: Machines,
+    /// The running processes.
     nodes: FlatMap<NodeId, (ReplicaId, Engine)>,
     stage: Stage,
     cut: FlatSet<(NodeId, NodeId)>,
@@ -91,32 +81,55 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `node_count` nodes with `partitions` groups of `replicas` members each, all connected.
+    /// Starts `node_count` nodes with `partitions` groups of `replicas` members each, all connected. The core acts only on
+    /// requests from replicas and from the test.
     ///
     /// # Panics
     /// If the numbers do not fit together.
     #[must_use]
     pub fn start(node_count: u16, partitions: u32, replicas: usize, write_quorum: usize, config: Config) -> Self {
-        let slots = SlotMap::new(partitions).expect("1 to 16384 partitions");
-        let nodes = (1..=node_count).map(NodeId).collect();
-        let placement = Placement::new(slots, nodes, replicas, write_quorum).expect("a valid placement");
-        let mut cluster = Self::empty(placement, config);
-        for node in 1..=node_count {
+        Self::stopped(node_count, partitions, replicas, write_quorum, config).start_nodes(node_count)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn start_with_core(nodes: u16, partitions: u32, replicas: usize, write_quorum: usize, config: Config) -> Self {
+        Self::start(nodes, partitions, replicas, write_quorum, config)
+    }
+
+    /// Starts three nodes with one group, which run the application's state machines.
+    #[must_use]
+    pub fn start_with_machines(config: Config, machines: Machines) -> Self {
+        Self::start_at_version(config, machines, FeatureVersion::LATEST)
+    }
+
+    /// Starts three nodes with one group, whose engines are at this feature version.
+    #[must_use]
+    pub fn start_at_version(config: Config, machines: Machines, feature_version: FeatureVersion) -> Self {
+        Self { machines, feature_version, ..Self::stopped(3, 1, 3, 2, config) }.start_nodes(3)
+    }
+
+    /// Starts one group on three nodes, each with its own configuration.
+    #[must_use]
+    pub fn start_mixed(configs: [Config; 3]) -> Self {
+        let mut cluster = Self::stopped(3, 1, 3, 2, Config::default());
+        for (node, config) in (1..).zip(configs) {
+            cluster.set_config(config);
             cluster.restart(NodeId(node));
         }
         cluster
     }
 
-    fn empty(placement: Placement, config: Config) -> Self {
+    fn stopped(node_count: u16, partitions: u32, replicas: usize, write_quorum: usize, config: Config) -> Self {
+        assert!((1..=replicas).contains(&write_quorum) && replicas <= node_count.into(), "a valid placement");
+        let slots = SlotMap::new(partitions).expect("1 to 16384 partitions");
+        let nodes = (1..=node_count).map(NodeId).collect();
         Self {
-            placement,
-            core: None,
+            core: State::new(Birth { slots, nodes, replicas, write_quorum }),
+            slots,
             keeps_learners: false,
             untold: FlatSet::new(),
             config,
-            batch_interval: Duration::ZERO,
-            adaptive: Vec::new(),
-            has_adaptive_copy_rate: false,
             feature_version: FeatureVersion::LATEST,
             machines: Machines::default(),
             nodes: FlatMap::new(),
@@ -129,90 +142,8 @@ impl Cluster {
         }
     }
 
-    /// Starts nodes as [`Cluster::start`] does, with a consistent core. The core acts only on requests from replicas
-    /// and from the test.
-    ///
-    /// # Panics
-    /// If the numbers do not fit together.
-    #[must_use]
-    pub fn start_with_core(
-        node_count: u16,
-        partitions: u32,
-        replicas: usize,
-        write_quorum: usize,
-        config: Config,
-    ) -> Self {
-        Self::start_with_lazy_followers((node_count, partitions), (replicas, write_quorum), config, Duration::ZERO)
-    }
-
-    /// As [`Cluster::start_with_core`], with [lazy followers](crate::config::Settings::with_lazy_followers).
-    ///
-    /// # Panics
-    /// If the numbers do not fit together.
-    #[must_use]
-    pub fn start_with_lazy_followers(
-        (node_count, partitions): (u16, u32),
-        (replicas, write_quorum): (usize, usize),
-        config: Config,
-        batch_interval: Duration,
-    ) -> Self {
-        let slots = SlotMap::new(partitions).expect("1 to 16384 partitions");
-        let nodes: Vec<NodeId> = (1..=node_count).map(NodeId).collect();
-        let placement = Placement::new(slots, nodes.clone(), replicas, write_quorum).expect("a valid placement");
-        Self { batch_interval, ..Self::empty(placement, config) }.bootstrap(Birth {
-            slots,
-            nodes,
-            replicas,
-            write_quorum,
-        })
-    }
-
-    /// Starts three nodes with a core and one group, which run the application's state machines.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn start_with_machines(config: Config, machines: Machines) -> Self {
-        Self::start_at_version(config, machines, FeatureVersion::LATEST)
-    }
-
-    /// As [`Cluster::start_with_machines`], with engines at that feature version.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn start_at_version(config: Config, machines: Machines, feature_version: FeatureVersion) -> Self {
-        let (slots, nodes) = (SlotMap::new(1).expect("one partition"), Vec::from([1, 2, 3].map(NodeId)));
-        let placement = Placement::new(slots, nodes.clone(), 3, 2).expect("a valid placement");
-        Self { machines, feature_version, ..Self::empty(placement, config) }.bootstrap(Birth {
-            slots,
-            nodes,
-            replicas: 3,
-            write_quorum: 2,
-        })
-    }
-
-    /// Starts three nodes with one group and no core, whose snapshots may exceed `copy_rate`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn start_with_adaptive_copy_rate(config: Config) -> Self {
-        let (slots, nodes) = (SlotMap::new(1).expect("one partition"), [1, 2, 3].map(NodeId));
-        let placement = Placement::new(slots, nodes.to_vec(), 3, 2).expect("a valid placement");
-        let mut cluster = Self { has_adaptive_copy_rate: true, ..Self::empty(placement, config) };
-        nodes.into_iter().for_each(|node| cluster.restart(node));
-        cluster
-    }
-
-    /// Starts three nodes with a core and one group. The listed ones have an adaptive read lease.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn start_with_adaptive_lease(config: Config, adaptive: &[NodeId]) -> Self {
-        let (slots, nodes) = (SlotMap::new(1).expect("one partition"), Vec::from([1, 2, 3].map(NodeId)));
-        let placement = Placement::new(slots, nodes.clone(), 3, 2).expect("a valid placement");
-        let birth = Birth { slots, nodes, replicas: 3, write_quorum: 2 };
-        Self { adaptive: adaptive.to_vec(), ..Self::empty(placement, config) }.bootstrap(birth)
-    }
-
-    fn bootstrap(mut self, birth: Birth) -> Self {
-        let nodes = birth.nodes.clone();
-        self.core = Some(State::new(birth));
-        nodes.into_iter().for_each(|node| self.restart(node));
+    fn start_nodes(mut self, node_count: u16) -> Self {
+        (1..=node_count).for_each(|node| self.restart(NodeId(node)));
         self
     }
 
@@ -247,21 +178,11 @@ impl Cluster {
 
     fn connect_to_all(&mut self, node: NodeId) {
         for other in self.node_ids() {
-            if self.node_of(other) != self.node_of(node) && !self.cut.contains(&(node, other)) {
+            if other != node && !self.cut.contains(&(node, other)) {
                 self.connect(node, other);
             }
         }
         self.end_turn(node);
-    }
-
-    /// Starts a second process with the id of `node`, addressed as `twin`. It is connected to no node.
-    ///
-    /// # Panics
-    /// If that address is in use.
-    pub fn start_twin(&mut self, node: NodeId, twin: NodeId) {
-        assert!(!self.nodes.contains_key(&twin), "{twin} is taken");
-        self.stage.twins.insert(twin, node);
-        self.run(twin);
     }
 
     /// Has one process connect to another one, if it knows of no connection to that node.
@@ -269,7 +190,7 @@ impl Cluster {
     /// # Panics
     /// If one of them is down.
     pub fn dial(&mut self, from: NodeId, to: NodeId) {
-        if !self.stage.facing.contains_key(&(from, self.node_of(to))) {
+        if !self.stage.facing.contains_key(&(from, to)) {
             self.connect(from, to);
         }
     }
@@ -346,10 +267,7 @@ impl Cluster {
     /// Sends a command to the leader of its key, to be answered at `level`; a read must see the entry at `after`.
     pub fn submit_at(&mut self, command: Command<'_>, level: Level, after: LogIndex) -> Token {
         let group = self.group_of(slot_of(command.routing_key()));
-        let leader = match &self.core {
-            Some(_) => self.record(group).active().leader,
-            None => self.placement.leader_of(group),
-        };
+        let leader = self.record(group).active().leader;
         self.send(leader, command, level, after)
     }
 
@@ -383,6 +301,7 @@ impl Cluster {
         }
         let Some((me, engine)) = self.nodes.get_mut(&node) else { return };
         self.stage.perform((node, *me), engine.end_turn(now));
+        self.stage.perform((node, *me), engine.give_up_superseded());
     }
 
     /// Delivers the next message from one node to another, and ends the receiver's turn. Returns whether there was one.
@@ -420,7 +339,7 @@ impl Cluster {
         true
     }
 
-    /// Delivers messages and ends turns until none is in flight. Time does not advance.
+    /// Delivers messages and ends turns until none is in flight and all committed entries are applied. Time does not advance.
     ///
     /// # Panics
     /// If that does not happen within 100,000 messages.
@@ -430,12 +349,17 @@ impl Cluster {
 
     /// Ends all turns and delivers one message per link, or else has the core answer. Returns whether anything happened.
     pub fn step(&mut self) -> bool {
+        let mut is_behind = false;
         for node in self.node_ids() {
+            // A daemon has idle turns too, in which its followers apply what they have deferred.
+            self.engine_mut(node).set_idle(true);
             self.end_turn(node);
+            self.engine_mut(node).set_idle(false);
+            is_behind |= self.engine(node).is_behind() && !self.paused.contains(&node);
         }
         let links: Vec<(NodeId, NodeId)> = self.stage.links.keys().copied().collect();
         let delivered = links.into_iter().filter(|(from, to)| self.deliver(*from, *to)).count();
-        delivered > 0 || self.handle_control_requests()
+        delivered > 0 || is_behind || self.handle_control_requests()
     }
 
     /// Lets time pass, in steps of a millisecond, delivering everything.
@@ -573,11 +497,11 @@ impl Cluster {
     /// If it has not been answered.
     pub fn keep_answer(&mut self, node: NodeId, key: &[u8], asked: Token) {
         let Some(End::Done(id, answer)) = self.end(asked).cloned() else { panic!("{asked:?} has not been answered") };
-        let group = self.placement.slots().group_of(slot_of(key));
+        let group = self.slots.group_of(slot_of(key));
         self.engine_mut(node).keep(group, &Command::new(Op::Get, key), id, &answer);
     }
 
-    /// Returns the operator events, in order, each with the address of its process.
+    /// Returns the operator events, in order, each with its node.
     #[must_use]
     pub fn events(&self) -> &[(NodeId, Event)] {
         &self.stage.events
@@ -623,42 +547,34 @@ impl Cluster {
         self.nodes.keys().copied().collect()
     }
 
-    /// Returns the node id of the process at an address.
-    fn node_of(&self, place: NodeId) -> NodeId {
-        self.stage.twins.get(&place).copied().unwrap_or(place)
-    }
-
     fn replica(&self, place: NodeId) -> ReplicaId {
         self.nodes.get(&place).expect("the node is up").0
     }
 
     /// Starts a process without memory, as a new incarnation.
-    fn run(&mut self, place: NodeId) {
+    fn run(&mut self, node: NodeId) {
         self.next_token += 1;
-        let node = self.node_of(place);
-        let slots = self.placement.slots();
-        let groups = (0..slots.group_count()).map(GroupId);
-        let settings = self.config.clone().build().expect("valid settings").with_lazy_followers(self.batch_interval);
-        let settings = settings.with_adaptive_copy_rate(self.has_adaptive_copy_rate);
-        let settings = settings.with_machines(self.machines.clone()).with_adaptive_lease(self.adaptive.contains(&node));
         let register = Register { node, nonce: FeatureVersion::LATEST.nonce(self.next_token), is_cache: false };
-        let (me, groups) = match &mut self.core {
-            Some(core) => {
-                let me = core.apply(&register).registered.expect("a registration");
-                (me, groups.map(|group| GroupConfig::undecided(group, slots.slots_of(group))).collect())
-            }
-            None => {
-                let me = ReplicaId { node, incarnation: Incarnation(self.next_token) };
-                let groups = groups.map(|group| self.placement.group(group));
-                (me, groups.filter(|group| group.has_node(node)).collect())
-            }
-        };
-        let mut engine = Engine::new(settings, me, groups);
-        engine.advance_feature_version(self.feature_version);
+        let me = self.core.apply(&register).registered.expect("a registration");
+        let mut engine = self.new_engine(me);
         super::collections::Scripts::install(&mut engine);
-        self.nodes.insert(place, (me, engine));
-        self.stage.places.insert(me, place);
+        self.nodes.insert(node, (me, engine));
+        self.stage.places.insert(me, node);
         self.tell();
+    }
+
+    fn settings(&self) -> Settings {
+        self.config.clone().build().expect("valid settings").with_machines(self.machines.clone())
+    }
+
+    /// Creates the engine of a process. A panic in it fails the test.
+    fn new_engine(&self, me: ReplicaId) -> Engine {
+        let groups = (0..self.slots.group_count()).map(GroupId);
+        let groups = groups.map(|group| GroupConfig::undecided(group, self.slots.slots_of(group)));
+        let mut engine = Engine::new(self.settings(), me, groups.collect());
+        engine.advance_feature_version(self.feature_version);
+        engine.set_containing(false);
+        engine
     }
 
     fn connect(&mut self, one: NodeId, two: NodeId) {
@@ -700,8 +616,6 @@ impl Cluster {
 /// The links between the processes, and their outputs.
 #[derive(Debug, Default)]
 struct Stage {
-    /// The node id of each twin, by address.
-    twins: FlatMap<NodeId, NodeId>,
     /// Messages in flight, by sender and receiver.
     links: FlatMap<(NodeId, NodeId), VecDeque<Parcel>>,
     /// A message saved for redelivery.

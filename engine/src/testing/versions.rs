@@ -54,7 +54,7 @@ impl VersionedCluster {
     /// If the numbers do not fit together.
     #[must_use]
     pub fn start(node_count: u16, partitions: u32, config: Config) -> Self {
-        let cluster = Cluster::start_with_core(node_count, partitions, 3, 2, config);
+        let cluster = Cluster::start(node_count, partitions, 3, 2, config);
         let map = SlotMap::new(partitions).expect("checked by the cluster");
         let (processes, cut, in_flight, outcomes) = Default::default();
         let mut this = Self { cluster, map, node_count, processes, cut, in_flight, outcomes, last_token: 0 };

@@ -36,6 +36,7 @@ fn load(disk: &mut MemoryDisk) -> Option<usize> {
     recovery.read(disk, &settings, |_| true).ok()?;
     let group = GroupConfig::undecided(GroupId(0), SlotMap::new(1)?.slots_of(GroupId(0)));
     let mut engine = Engine::new(settings, ReplicaId { node: NodeId(1), incarnation: Incarnation(1) }, vec![group]);
+    engine.set_containing(false);
     recovery.fit(&engine).ok()?;
     recovery.resume(&mut engine, &mut Versions::new(""), Instant(0), Heir { is_same_incarnation: true, start: 1 });
     engine.check();

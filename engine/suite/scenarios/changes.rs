@@ -63,7 +63,7 @@ fn writes_without_an_effect_are_not_reported() {
 /// Other groups fill the log while this one is idle.
 #[test]
 fn a_reader_at_the_end_continues_after_the_log_is_evicted() {
-    let mut cluster = Cluster::start_with_core(3, 40, 3, 2, Config { log_bytes: 16 << 10, ..small() });
+    let mut cluster = Cluster::start(3, 40, 3, 2, Config { log_bytes: 16 << 10, ..small() });
     cluster.settle();
     cluster.run_for(100);
     let keys: Vec<String> = (0..).map(|number: u32| number.to_string()).take(400).collect();

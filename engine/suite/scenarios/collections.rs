@@ -6,7 +6,6 @@ mod rules;
 mod shares;
 
 use quorate_engine::config::Config;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::machine::collections::names;
 use quorate_engine::testing::collections::command;
 
@@ -17,10 +16,8 @@ use rules::run;
 #[test]
 fn commands_and_records_keep_their_format() {
     let mut ids = String::new();
-    for name in names().filter(|name| command(name).command().min_version() <= FeatureVersion::V3) {
-        let encoded = command(name);
-        assert_eq!(encoded.command().min_version(), FeatureVersion::V3);
-        ids += &format!("{name}={} ", encoded.command().number);
+    for name in names() {
+        ids += &format!("{name}={} ", command(name).command().number);
     }
     let mut cluster = warm(Config::default());
     for line in
@@ -31,7 +28,7 @@ fn commands_and_records_keep_their_format() {
     assert_eq!(run(&mut cluster, "xgroup|create stream group 0"), "OK");
     assert_eq!(
         (crc32c::crc32c(ids.as_bytes()), cluster.status(A, G).digest),
-        (355_151_583, 10_783_748_149_699_059_025),
+        (548_310_156, 10_783_748_149_699_059_025),
         "{ids}"
     );
 }

@@ -5,7 +5,7 @@ use quorate_engine::machine::answer::Answer;
 use quorate_engine::output::{Event, Token};
 use quorate_engine::testing::cluster::{Cluster, End};
 
-use crate::support::{A, B, C, Calls, G, three};
+use crate::support::{A, B, C, Calls, G, fixed_lease, start, three};
 
 /// Has A append a write that reaches no follower.
 fn append_alone(cluster: &mut Cluster, value: &[u8]) -> Token {
@@ -110,7 +110,7 @@ fn an_accepted_loss_ends_waiting_writes_as_unknown() {
 /// B and C would be enough, and neither has what A has appended.
 #[test]
 fn a_candidate_waits_for_the_old_leaders_log_while_leases_run() {
-    let mut cluster = three();
+    let mut cluster = start(3, 3, 2, fixed_lease());
     let in_flight = append_alone(&mut cluster, b"1");
     cluster.pause(A);
     cluster.take_over(G, B);
@@ -125,7 +125,7 @@ fn a_candidate_waits_for_the_old_leaders_log_while_leases_run() {
 
 #[test]
 fn a_candidate_waits_for_a_silent_leader_only_until_leases_end() {
-    let mut cluster = three();
+    let mut cluster = start(3, 3, 2, fixed_lease());
     let in_flight = append_alone(&mut cluster, b"1");
     cluster.pause(A);
     cluster.take_over(G, B);
@@ -139,7 +139,7 @@ fn a_candidate_waits_for_a_silent_leader_only_until_leases_end() {
 
 #[test]
 fn a_candidate_does_not_wait_for_a_disconnected_leader() {
-    let mut cluster = three();
+    let mut cluster = start(3, 3, 2, fixed_lease());
     cluster.pause(A);
     cluster.take_over(G, B);
     cluster.run_for(5);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_engine::config::Config;
 use quorate_engine::ids::NodeId;
 use quorate_engine::router::GroupNews;
 use quorate_engine::testing::cluster::Cluster;
@@ -116,7 +117,7 @@ fn a_backup_begins_after_one_round() {
 
 #[test]
 fn a_near_follower_gets_a_write_at_once_even_if_a_far_one_ranks_first() {
-    let mut cluster = Cluster::start_with_lazy_followers((3, 1), (3, 2), config(), Duration::from_millis(10));
+    let mut cluster = Cluster::start(3, 1, 3, 2, Config { batch_interval: Duration::from_millis(10), ..config() });
     cluster.settle();
     cluster.write(b"x", b"1");
     cluster.run_for(5);

@@ -209,6 +209,7 @@ fn states_are_compared_under_continuous_writes() {
     let mut cluster = with_keys(3, short_log(64));
     damage(&mut cluster, C, b"key7", Damage::Value);
     for round in 0..100 {
+        cluster.tick(1);
         // Some entries are always unacknowledged.
         for number in 0..4 {
             cluster.set(format!("other{number}").as_bytes(), format!("{round}").as_bytes());
@@ -390,26 +391,6 @@ fn a_snapshot_never_spreads_damage() {
     cluster.run_for(1_000);
     assert_eq!((cluster.peek(C, b"key7"), cluster.peek(A, b"key7")), (b"value".to_vec(), b"value".to_vec()));
     cluster.check();
-}
-
-#[test]
-fn without_a_core_a_follower_is_repaired_and_a_leader_is_not() {
-    let mut cluster = Cluster::start(3, 1, 3, 2, short_log(64));
-    cluster.settle();
-    for number in 0..20 {
-        cluster.write(format!("key{number}").as_bytes(), b"value");
-    }
-    cluster.run_for(10);
-    damage(&mut cluster, B, b"key7", Damage::Byte);
-    cluster.run_for(1_000);
-    assert_eq!(repairs(&cluster), (vec![B], vec![B]));
-    cluster.check();
-    damage(&mut cluster, A, b"key7", Damage::Byte);
-    cluster.run_for(1_000);
-    assert_eq!(stuck(&cluster), [(A, Stuck::NobodyElse)]);
-    let refused = cluster.get(b"key7");
-    let expected = End::Refused(Refusal::Diverged { group: G, why: Stuck::NobodyElse });
-    assert_eq!(cluster.end(refused), Some(&expected));
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn expiring(key: &[u8], seconds: i64) -> Command<'_> {
 
 /// `a` and `b`, which are in different halves of the slots, have 100 s to live.
 fn three() -> Cluster {
-    let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config());
+    let mut cluster = Cluster::start(3, 1, 3, 2, config());
     NODES.into_iter().for_each(|node| set_wall_clock(&mut cluster, node, 0));
     cluster.settle();
     [b"a", b"b"].into_iter().for_each(|key| assert_eq!(cluster.call(expiring(key, 100)), "OK"));

@@ -9,7 +9,7 @@ use quorate_engine::machine::pending::{PendingQuestion, PendingVerb, Terms};
 use quorate_engine::slots::{SlotMap, slot_of};
 use quorate_engine::testing::cluster::Cluster;
 
-use crate::support::{A, Calls, config, get, grant, increment, set, warm};
+use crate::support::{A, Calls, config, fixed_lease, get, grant, increment, set, warm};
 
 const TTL_NS: i64 = 10_000_000;
 const EXPIRING: Command<'_> = Command { flags: Flags::TTL, time: TTL_NS, value: b"5", ..Command::new(Op::Set, b"z") };
@@ -55,7 +55,7 @@ fn a_read_leaves_work_only_to_expire_its_key_or_renew_the_lease() {
         cluster.assert_done(read);
         cluster.engine(A).has_work()
     };
-    let mut cluster = warm(config());
+    let mut cluster = warm(fixed_lease());
     cluster.call(EXPIRING);
     cluster.tick(15);
     assert!(!leaves_work(&mut cluster));

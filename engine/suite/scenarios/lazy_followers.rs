@@ -14,7 +14,7 @@ use quorate_engine::quorum::{ReadQuorum, WriteQuorum};
 use quorate_engine::slots::slot_of;
 use quorate_engine::testing::cluster::Cluster;
 
-use crate::support::{A, B, C, Calls, D, E, G, config, set, short_log};
+use crate::support::{A, B, C, Calls, D, E, G, config, fixed_lease, set, short_log};
 
 const INTERVAL: Duration = Duration::from_millis(10);
 
@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_millis(10);
 /// followers nor times a round, which would both send to all.
 fn start((nodes, write_quorum): (u16, usize), groups: u32, config: Config) -> (Cluster, Vec<Vec<u8>>) {
     let mut cluster =
-        Cluster::start_with_lazy_followers((nodes, groups), (nodes.into(), write_quorum), config, INTERVAL);
+        Cluster::start(nodes, groups, nodes.into(), write_quorum, Config { batch_interval: INTERVAL, ..config });
     cluster.settle();
     let keys = (0..1000).map(|number| format!("key:{number}").into_bytes());
     let mut keys: BTreeMap<_, _> = keys.map(|key| (cluster.group_of(slot_of(&key)), key)).collect();
@@ -152,7 +152,7 @@ fn a_lost_batch_is_sent_again() {
 
 #[test]
 fn groups_renew_their_leases_together_and_no_read_waits() {
-    let (mut cluster, keys) = start((3, 2), 64, config());
+    let (mut cluster, keys) = start((3, 2), 64, fixed_lease());
     for key in &keys {
         cluster.write(key, b"v");
         cluster.run_for(2);

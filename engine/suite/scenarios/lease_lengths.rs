@@ -1,5 +1,6 @@
 //! Leaders that ask only for the read lease that they need.
 
+use quorate_engine::config::Config;
 use quorate_engine::ids::NodeId;
 use quorate_engine::testing::cluster::{Cluster, End};
 use quorate_engine::wal::Batch;
@@ -7,7 +8,8 @@ use quorate_engine::wal::Batch;
 use crate::support::{A, B, C, Calls, G, config, get};
 
 fn written(adaptive: &[NodeId]) -> Cluster {
-    let mut cluster = Cluster::start_with_adaptive_lease(config(), adaptive);
+    let configs = [A, B, C].map(|node| Config { is_lease_adaptive: adaptive.contains(&node), ..config() });
+    let mut cluster = Cluster::start_mixed(configs);
     cluster.run_for(5);
     cluster.write(b"k", b"1");
     cluster.run_for(2);

@@ -1,7 +1,6 @@
 //! Leases: fencing, renewal, expiry and the wait queue.
 
 use quorate_engine::config::Config;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{EntryId, LogIndex};
 use quorate_engine::machine::automaton::{MachineVerb, Occurrence};
 use quorate_engine::machine::command::{Command, Flags, Op};
@@ -59,7 +58,7 @@ fn a_session_lease_protects_no_key_and_passes_to_a_waiter_when_it_expires() {
     const NAME: &[u8] = b"{px:ACME}:alice";
     let mut cluster = three();
     let session = Command { flags: GRANT_SESSION, ..grant(NAME, b"A", 100) };
-    assert!(session.validate().is_ok() && session.needs_upgrade(FeatureVersion::V4));
+    assert!(session.validate().is_ok());
     let token = fencing_token(&cluster.call(session)).expect("the lease is free");
     for key in [PX, NAME] {
         assert_eq!(cluster.call(set(key, b"1")), "OK");
@@ -558,7 +557,7 @@ fn waiters_leave_capacity_for_the_writes_they_wait_for() {
 #[test]
 fn a_lease_is_handed_over_although_the_log_is_full() {
     let config = Config { value_bytes_max: 512, ..short_log(16) };
-    let mut cluster = Cluster::start_with_core(3, 4, 3, 2, config);
+    let mut cluster = Cluster::start(3, 4, 3, 2, config);
     cluster.settle();
     cluster.run_for(100);
     for number in 0..200 {

@@ -1,8 +1,6 @@
 //! Tests of the engine through its public API, one subject a module. They share a binary to keep the build short.
 
 mod automata;
-mod bootstrap;
-mod bundles;
 mod caches;
 mod changes;
 mod coherent_reads;
@@ -15,7 +13,6 @@ mod downtime;
 mod events;
 mod exactly_once;
 mod expiry;
-mod hosted;
 mod lazy_followers;
 mod lease_lengths;
 mod leases;

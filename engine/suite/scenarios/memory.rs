@@ -1,10 +1,8 @@
 //! Leaders respect the memory of every replica, and a full node can be drained.
 
 use quorate_engine::config::Config;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_engine::machine::command::{Command, Op};
-use quorate_engine::machine::custom::Machines;
 use quorate_engine::machine::extension::transaction::Transaction;
 use quorate_engine::memory::Pressure;
 use quorate_engine::output::{Event, Refusal, Token};
@@ -77,7 +75,6 @@ fn writes_that_pad_a_string_reserve_its_length_once() {
     let set_range = Command { number: 50_000, value: b"x", ..Command::new(Op::SetRange, b"r") };
     for write in [set_bit.command(), add.command(), set_range] {
         let mut cluster = warm(Config { memory_bytes_max: 120_000, ..config() });
-        cluster.engine_mut(A).advance_feature_version(FeatureVersion::LATEST);
         let mut transaction = Transaction::default();
         (0..20).for_each(|_| transaction.push(&write));
         let mut tokens: Vec<Token> = (0..20).map(|_| cluster.submit(write)).collect();
@@ -125,13 +122,7 @@ fn a_new_leader_reserves_the_padding_of_inherited_writes_once() {
 
 #[test]
 fn a_new_leader_frees_nothing_for_the_bound_of_inherited_effects() {
-    [FeatureVersion::V5, FeatureVersion::LATEST].into_iter().for_each(inherit_effects);
-}
-
-fn inherit_effects(version: FeatureVersion) {
-    let config = Config { memory_bytes_max: 50_000, ..config() };
-    let mut cluster = Cluster::start_at_version(config, Machines::default(), version);
-    cluster.run_for(5);
+    let mut cluster = warm(Config { memory_bytes_max: 50_000, ..config() });
     assert!(fits(&mut cluster, |it| it.set(b"{t}a", &[0; 4_000])));
     let (copy, mut transaction) = (command("copy {t}a {t}b replace"), Transaction::default());
     (0..20).for_each(|_| transaction.push(&copy.command()));
@@ -155,7 +146,7 @@ fn a_new_leader_admits_only_what_fits_beside_its_inherited_writes() {
     const MAX: usize = 50_000;
     // How many copies an evaluated write makes; plain writes make the others.
     for copy_count in 0..=3 {
-        let mut cluster = Cluster::start_with_core(3, 2, 3, 2, Config { memory_bytes_max: MAX, ..config() });
+        let mut cluster = Cluster::start(3, 2, 3, 2, Config { memory_bytes_max: MAX, ..config() });
         cluster.run_for(5);
         assert!(fits(&mut cluster, |it| it.set(b"{b}", &[0; 10_000])));
         cluster.run_for(5);
@@ -187,8 +178,6 @@ fn a_new_leader_admits_only_what_fits_beside_its_inherited_writes() {
 #[test]
 fn a_consumer_group_drains_a_full_node() {
     let mut cluster = warm(Config { memory_bytes_max: 20_000, ..config() });
-    cluster.engine_mut(A).advance_feature_version(FeatureVersion::LATEST);
-    cluster.engine_mut(A).allow_overdraft();
     let run = |cluster: &mut Cluster, line: &str| fits(cluster, |it| it.submit(command(line).command()));
     assert!(run(&mut cluster, "xadd s 1-0 f v") && run(&mut cluster, "xgroup|create s g 0"));
     let added = (2..2000).take_while(|n| run(&mut cluster, &format!("xadd s {n}-0 f {}", "v".repeat(200)))).count();
@@ -207,8 +196,6 @@ fn a_consumer_group_drains_a_full_node() {
 #[test]
 fn a_full_node_takes_a_popped_element_back_but_moves_none() {
     let mut cluster = warm(config());
-    cluster.engine_mut(A).advance_feature_version(FeatureVersion::LATEST);
-    cluster.engine_mut(A).allow_overdraft();
     assert!(fits(&mut cluster, |it| it.submit(command("rpush {q} job").command())));
     report(&mut cluster, C, 0, 0);
     let mut told = |line: &str, number| {
@@ -226,7 +213,6 @@ fn a_full_node_takes_a_popped_element_back_but_moves_none() {
 /// Three nodes with the queues `{q}l`, `{q}z` and `{q}s` of 50 jobs each. A follower is at its resident limit.
 fn full_of_jobs() -> Cluster {
     let mut cluster = warm(config());
-    cluster.engine_mut(A).allow_overdraft();
     for n in 10..60 {
         assert!(commits(
             &mut cluster,

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate_engine::config::Config;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{EntryId, Slot};
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op};
@@ -25,8 +24,8 @@ const WALL_MS: u64 = 1 << 40;
 const TTL_MS: u64 = 1_000;
 const KEY_TTL_MS: u64 = 100_000;
 
-fn start_at(config: Config, version: FeatureVersion) -> Cluster {
-    let mut cluster = Cluster::start_at_version(config, Machines::default().with::<Ends>(), version);
+fn start_with(config: Config) -> Cluster {
+    let mut cluster = Cluster::start_with_machines(config, Machines::default().with::<Ends>());
     let now = cluster.now();
     for node in [A, B, C] {
         cluster.engine_mut(node).set_machine_versions([(Ends::NAME.to_owned(), 1)].into());
@@ -82,7 +81,7 @@ impl Desk {
     }
 
     fn new(config: Config, renewal: Renewal) -> Self {
-        let mut cluster = start_at(config, FeatureVersion::LATEST);
+        let mut cluster = start_with(config);
         let token = fencing_token(&cluster.call(session(ALICE))).expect("the lease is free");
         watch(&mut cluster, ALICE);
         cluster.execute(Command { flags: Flags::TTL, time: ns(KEY_TTL_MS), ..set(b"key", b"v") });
@@ -203,7 +202,7 @@ fn a_session_outlasts_a_long_script_which_runs_only_once() {
 
 #[test]
 fn a_query_behind_a_long_script_follows_the_timers_that_were_due_when_it_arrived() {
-    let mut cluster = start_at(config(), FeatureVersion::LATEST);
+    let mut cluster = start_with(config());
     cluster.execute(session(ALICE));
     call_book(&mut cluster, b"timer 1");
     cluster.settle();
@@ -290,7 +289,7 @@ fn renewals_that_get_overload_keep_their_own_session_and_no_other() {
 
 #[test]
 fn a_silent_session_ends_while_each_turn_takes_one_confirmation_and_refuses_another() {
-    let mut cluster = start_at(Config { waiters_max: 4, ..config() }, FeatureVersion::LATEST);
+    let mut cluster = start_with(Config { waiters_max: 4, ..config() });
     cluster.execute(session(BOB));
     let mut said = Vec::new();
     Said { id: b"1", by: b"x", refusal: None, fields: b"" }.encode(&mut said);
@@ -306,7 +305,7 @@ fn a_silent_session_ends_while_each_turn_takes_one_confirmation_and_refuses_anot
 
 #[test]
 fn a_grant_that_commits_late_leaves_time_to_renew() {
-    let mut cluster = start_at(config(), FeatureVersion::LATEST);
+    let mut cluster = start_with(config());
     [B, C].into_iter().for_each(|node| cluster.pause(node));
     let request = cluster.submit(session(ALICE));
     cluster.run_for(1_500);
@@ -318,7 +317,7 @@ fn a_grant_that_commits_late_leaves_time_to_renew() {
 
 #[test]
 fn staged_writes_and_the_queue_for_their_lease_outlast_a_long_turn() {
-    let mut cluster = start_at(config(), FeatureVersion::LATEST);
+    let mut cluster = start_with(config());
     let stage = Command { flags: Flags(LeaseVerb::Stage as u8), ..grant(b"policy", b"A", 100) };
     let token = fencing_token(&cluster.call(stage)).expect("the lease is free");
     assert_eq!(cluster.call_fenced(token, set(b"{policy}:1", b"107")), "QUEUED");
@@ -356,7 +355,7 @@ fn a_pending_request_outlasts_an_outage() {
     let pending = |verb: PendingVerb| Command { flags: Flags(verb as u8), ..Command::new(Op::Pending, BOOK) };
     let confirmation = Command { value: &said, ..pending(PendingVerb::Confirm) };
     for outage in outages {
-        let mut cluster = start_at(Config { waiters_max: 4, ..config() }, FeatureVersion::LATEST);
+        let mut cluster = start_with(Config { waiters_max: 4, ..config() });
         cluster.execute(Command { time: ns(TTL_MS), value: &terms, ..pending(PendingVerb::Submit) });
         outage(&mut cluster, confirmation);
         cluster.run_for(300);
@@ -369,7 +368,7 @@ fn a_pending_request_outlasts_an_outage() {
 fn a_silent_session_ends_however_often_the_group_stalls() {
     // Short stalls count in full, and each long one for 50 ms.
     for (stall_ms, stall_count) in [(1, 1_000), (40, 25), (300, 20), (60_000, 20)] {
-        let mut cluster = start_at(config(), FeatureVersion::LATEST);
+        let mut cluster = start_with(config());
         cluster.execute(set(b"key", b"v"));
         cluster.execute(session(BOB));
         watch(&mut cluster, BOB);
@@ -419,17 +418,4 @@ fn scripts_and_calls_go_on_while_every_commit_is_an_outage() {
         [B, C].into_iter().for_each(|node| cluster.deliver_at_once(node, A));
     }
     assert!(tokens.iter().all(|token| matches!(cluster.end(*token), Some(End::Done(..)))));
-}
-
-#[test]
-fn no_outage_is_logged_until_all_nodes_can_read_it() {
-    let mut cluster = start_at(config(), FeatureVersion::V5);
-    cluster.execute(session(ALICE));
-    watch(&mut cluster, ALICE);
-    cluster.settle();
-    let before = cluster.status(A, G).applied;
-    cluster.tick(3_000);
-    cluster.run_for(5);
-    let after = cluster.status(A, G).applied;
-    assert_eq!([before, after].map(|index| cluster.engine(A).downtime_ns_at(G, index)), [0, 0]);
 }

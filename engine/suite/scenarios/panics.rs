@@ -28,9 +28,8 @@ fn keys() -> impl Iterator<Item = Vec<u8>> {
 fn containing(nodes: &[NodeId]) -> Cluster {
     poison::set_enabled(true);
     let count = nodes.len();
-    let mut cluster =
-        Cluster::start_with_core(count.try_into().expect("a few"), 2, count, count / 2 + 1, short_log(64));
-    nodes.iter().for_each(|node| cluster.engine_mut(*node).contain_panics());
+    let mut cluster = Cluster::start(count.try_into().expect("a few"), 2, count, count / 2 + 1, short_log(64));
+    nodes.iter().for_each(|node| cluster.engine_mut(*node).set_containing(true));
     cluster.settle();
     keys().for_each(|key| cluster.write(&key, b"value"));
     cluster.run_for(10);

@@ -1,6 +1,7 @@
-//! Replication with fixed leaders: commit, stragglers, restarts without memory, snapshots and read leases.
+//! Replication without a change of leader: commit, stragglers, restarts without memory, snapshots and read leases.
 
 use core::ops::ControlFlow;
+use core::time::Duration;
 
 use quorate_engine::config::Config;
 use quorate_engine::engine::{Input, LogReadError};
@@ -21,7 +22,7 @@ fn tiny() -> Config {
     Config { window_bytes: 4 << 10, append_bytes_max: 2 << 10, chunk_bytes: 300, ..short_log(32) }
 }
 
-/// Starts nodes that all hold every group, without a core.
+/// Starts nodes that all hold every group.
 fn fixed(nodes: u16, groups: u32, config: Config) -> Cluster {
     let mut cluster = Cluster::start(nodes, groups, nodes.into(), usize::from(nodes / 2 + 1), config);
     cluster.settle();
@@ -103,7 +104,8 @@ fn begin_a_snapshot(cluster: &mut Cluster) {
 
 #[test]
 fn a_duplicate_snapshot_drops_no_acknowledged_entry() {
-    let mut cluster = three();
+    // C must get the write at once.
+    let mut cluster = fixed(3, 1, Config { batch_interval: Duration::ZERO, ..tiny() });
     begin_a_snapshot(&mut cluster);
     cluster.settle();
     let write = cluster.set(b"x", b"last");
@@ -131,13 +133,12 @@ fn a_snapshot_whose_first_chunk_is_lost_restarts_without_writes() {
 #[test]
 fn a_group_starts_although_another_has_filled_the_log() {
     let mut cluster = Cluster::start(3, 2, 3, 2, tiny());
-    // The second group waits for one more node to accept its leader, B.
-    let step = |cluster: &mut Cluster| {
-        [(A, B), (B, A), (A, C), (C, A), (B, C)].map(|(from, to)| cluster.deliver(from, to)).contains(&true)
-    };
+    // The first entry of the second group, which B leads, reaches no follower.
+    let step =
+        |cluster: &mut Cluster| [(A, B), (A, C), (C, A)].map(|(from, to)| cluster.deliver(from, to)).contains(&true);
     while step(&mut cluster) {}
     let second = GroupId(1);
-    assert!(matches!(cluster.status(B, second).state, GroupState::Waiting { .. }));
+    assert_ne!(cluster.status(B, second).state, GroupState::Serving);
     let key = (0..).map(|number: u32| number.to_string()).find(|key| slot_of(key.as_bytes()) < Slot(8192)).unwrap();
     for _ in 0..2000 {
         let write = cluster.set(key.as_bytes(), &[b'v'; 900]);
@@ -181,19 +182,6 @@ fn accepted_is_answered_at_once_and_promises_nothing() {
 }
 
 #[test]
-fn a_group_starts_only_when_both_followers_have_accepted_its_leader() {
-    let mut cluster = Cluster::start(3, 1, 3, 2, tiny());
-    cluster.isolate(C);
-    cluster.settle();
-    let early = cluster.set(b"x", b"1");
-    let refusal = Refusal::NoQuorum { group: G, have: 2, need: 3 };
-    assert_eq!(cluster.end(early), Some(&End::Refused(refusal)));
-    cluster.heal();
-    cluster.settle();
-    assert_eq!(cluster.status(A, G).state, GroupState::Serving);
-}
-
-#[test]
 fn losing_a_follower_fails_no_write() {
     for victim in [B, C] {
         let mut cluster = three();
@@ -227,6 +215,7 @@ fn without_a_quorum_a_write_is_refused_and_one_in_flight_ends_as_unknown() {
 fn a_follower_without_its_memory_comes_back_as_a_learner_that_does_not_count() {
     let mut cluster = three();
     cluster.write(b"x", b"1");
+    cluster.keep_learners();
     cluster.restart(B);
     cluster.settle();
     cluster.run_for(2);
@@ -245,6 +234,7 @@ fn a_follower_without_its_memory_comes_back_as_a_learner_that_does_not_count() {
 #[test]
 fn a_learner_does_not_commit_what_a_paused_voter_has_not() {
     let mut cluster = three();
+    cluster.keep_learners();
     cluster.restart(B);
     cluster.settle();
     cluster.pause(C);
@@ -269,9 +259,11 @@ fn a_leader_without_its_memory_never_serves_an_empty_store() {
     cluster.run_for(1_000);
     for token in [cluster.get(b"x"), cluster.set(b"x", b"2")] {
         let end = cluster.end(token);
-        assert!(matches!(end, Some(End::Refused(Refusal::Unavailable { .. }))), "{end:?}");
+        assert!(matches!(end, Some(End::Refused(Refusal::NotLeader { .. }))), "{end:?}");
     }
-    assert!(cluster.events().iter().any(|(node, event)| *node == A && matches!(event, Event::Unavailable { .. })));
+    cluster.take_over(G, B);
+    cluster.run_for(200);
+    assert_eq!(cluster.read(b"x"), "1");
     cluster.check();
 }
 
@@ -306,7 +298,7 @@ fn a_straggler_never_holds_up_the_leader_and_gets_a_snapshot_when_it_is_back() {
 #[test]
 fn a_rate_limited_snapshot_does_not_time_out() {
     // A chunk is sent every 250 ms, and a follower is probed after 200 ms without a reply.
-    let config = Config { chunk_bytes: 16 << 10, copy_rate: 64 << 10, ..tiny() };
+    let config = Config { chunk_bytes: 16 << 10, copy_rate: 64 << 10, has_adaptive_copy_rate: false, ..tiny() };
     let mut cluster = fixed(3, 1, config);
     cluster.isolate(C);
     for n in 0..100 {
@@ -348,6 +340,7 @@ fn a_read_needs_a_lease_and_gets_one_on_demand() {
     let mut cluster = three();
     cluster.set(b"x", b"1");
     cluster.settle();
+    assert_eq!(cluster.read(b"x"), "1");
     let fresh = cluster.get(b"x");
     assert_eq!(cluster.answer(fresh), Answer::Bulk(b"1"));
 
@@ -451,6 +444,11 @@ fn leaders_leave_each_other_room_in_the_log() {
     let mut cluster = fixed(3, 48, Config { log_bytes: 128 << 10, ..tiny() });
     let value = [b'v'; 700];
     let writes: Vec<Token> = (0..1_000).map(|n| cluster.set(format!("k{n}").as_bytes(), &value)).collect();
+    // A leader resends to a follower with a full log until commit notices have made room there, and those wait for a timer.
+    for _ in 0..10 {
+        cluster.tick(1);
+        (0..300).for_each(|_| _ = cluster.step());
+    }
     cluster.run_for(2_000);
     let is_refused = |write: &&Token| matches!(cluster.end(**write), Some(End::Refused(Refusal::Overload { .. })));
     let refused = writes.iter().filter(is_refused).count();

@@ -265,6 +265,7 @@ fn responses_of_a_member_that_lost_its_vote_cause_no_further_probes() {
     let mut cluster = Cluster::start(3, 1, 3, 2, config());
     cluster.settle();
     cluster.write(b"x", b"1");
+    cluster.keep_learners();
     cluster.restart(B);
     cluster.settle();
     cluster.pause(C);

@@ -258,7 +258,7 @@ fn a_failed_batch_is_rewritten_whether_or_not_it_committed() {
 #[test]
 fn groups_wait_and_batch_their_changes_while_the_database_is_busy() {
     let settings = Settings { rows_under_way_max: 1, ..Settings::default() };
-    let mut cluster = Cluster::start_with_core(1, 2, 1, 1, config());
+    let mut cluster = Cluster::start(1, 2, 1, 1, config());
     let (mut sink, mut database, groups) = (Sink::new(settings), Database::default(), [GroupId(0), GroupId(1)]);
     cluster.settle();
     let mut ask_all = |cluster: &Cluster, sink: &mut Sink, seconds: u64| {

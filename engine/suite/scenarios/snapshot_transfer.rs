@@ -206,9 +206,8 @@ fn a_member_keeps_its_replica_until_its_demotion_is_active() {
 }
 
 /// Returns a group in which C, once it connects, needs a snapshot that takes 1.7 s at `copy_rate`.
-fn with_isolated_follower(start: fn(Config) -> Cluster) -> Cluster {
-    let mut cluster = start(Config { chunk_bytes: 512, chunks_in_flight: 32, copy_rate: 64 << 10, ..short_log(64) });
-    cluster.settle();
+fn with_isolated_follower(config: Config) -> Cluster {
+    let mut cluster = start(3, 3, 2, Config { chunk_bytes: 512, chunks_in_flight: 32, copy_rate: 64 << 10, ..config });
     cluster.isolate(C);
     for number in 0..120_u8 {
         cluster.write(&[b'k', number], &[b'v'; 900]);
@@ -223,11 +222,7 @@ fn has_installed_snapshot(cluster: &Cluster) -> bool {
 #[test]
 fn a_snapshot_beside_a_feed_exceeds_the_copy_rate_unless_that_is_fixed() {
     for is_fixed in [false, true] {
-        let mut cluster = with_isolated_follower(if is_fixed {
-            |config| start(3, 3, 2, config)
-        } else {
-            Cluster::start_with_adaptive_copy_rate
-        });
+        let mut cluster = with_isolated_follower(Config { has_adaptive_copy_rate: !is_fixed, ..short_log(64) });
         cluster.heal();
         for _ in 0..20 {
             let write = cluster.set(b"x", b"1");
@@ -243,7 +238,7 @@ fn a_snapshot_beside_a_feed_exceeds_the_copy_rate_unless_that_is_fixed() {
 
 #[test]
 fn a_group_that_needs_a_copy_to_commit_does_not_wait_for_the_copy_rate() {
-    let mut cluster = with_isolated_follower(Cluster::start_with_adaptive_copy_rate);
+    let mut cluster = with_isolated_follower(short_log(64));
     cluster.pause(B);
     cluster.heal();
     let first = cluster.set(b"x", b"1");
@@ -257,7 +252,7 @@ fn a_group_that_needs_a_copy_to_commit_does_not_wait_for_the_copy_rate() {
 
 #[test]
 fn an_abandoned_transfer_does_not_slow_the_next_one() {
-    let mut cluster = with_isolated_follower(Cluster::start_with_adaptive_copy_rate);
+    let mut cluster = with_isolated_follower(short_log(64));
     cluster.heal();
     run_until_sent(&mut cluster, A, C, is_chunk(0));
     cluster.pause(C);
@@ -279,7 +274,7 @@ fn begin_short_turn(cluster: &mut Cluster, node: NodeId) {
 
 #[test]
 fn chunks_are_sent_and_installed_one_for_each_slice_while_writes_go_on() {
-    let mut cluster = with_isolated_follower(Cluster::start_with_adaptive_copy_rate);
+    let mut cluster = with_isolated_follower(short_log(64));
     cluster.heal();
     run_until_sent(&mut cluster, A, C, is_chunk(0));
     for _ in 0..1_000 {
@@ -333,15 +328,15 @@ fn a_clock_that_does_not_show_the_sends_still_spreads_a_catch_up_over_turns() {
     let mut cluster = with_follower_120_appends_behind();
     let clock = quorate_engine::scheduler::Clock { now: || Instant(0), has_input: || false };
     for _ in 0..200 {
-        let before = cluster.engine(C).key_count();
+        let before = cluster.status(C, G).last.0;
         cluster.engine_mut(A).scheduler().begin_turn(Instant(0), Limits::Time(clock));
         cluster.engine_mut(A).scheduler().set_idle(true);
         cluster.deliver_at_once(C, A);
         cluster.deliver_at_once(A, C);
         // An idle turn has 50 µs, and an append counts for 3.5 µs.
-        assert!(cluster.engine(C).key_count() <= before + 20);
+        assert!(cluster.status(C, G).last.0 <= before + 20);
     }
-    assert_eq!(cluster.engine(C).key_count(), 120);
+    assert_eq!(cluster.status(C, G).last, cluster.status(A, G).last);
     cluster.check();
 }
 
@@ -363,8 +358,8 @@ fn a_follower_catches_up_from_the_log_although_each_turn_appends_more_than_a_sli
             cluster.deliver_at_once(follower, A);
         }
     }
-    let key_count = cluster.engine(C).key_count();
-    assert!(key_count >= 1_300, "{key_count} of 1320 keys");
+    let entry_count = cluster.status(C, G).last.0;
+    assert!(entry_count >= 1_300, "{entry_count} of 1321 entries");
     assert!(!has_installed_snapshot(&cluster));
     cluster.check();
 }

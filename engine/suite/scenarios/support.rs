@@ -24,14 +24,19 @@ pub(crate) fn config() -> Config {
     Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() }
 }
 
+/// For tests that need a read lease which no read has asked for: every append renews a lease of 100 ms.
+pub(crate) fn fixed_lease() -> Config {
+    Config { is_lease_adaptive: false, ..config() }
+}
+
 /// A log that wraps after `kib` KiB, and values of up to 1 KiB.
 pub(crate) fn short_log(kib: usize) -> Config {
     Config { log_bytes: kib << 10, segment_bytes: 1 << 10, value_bytes_max: 1 << 10, key_bytes_max: 256, ..config() }
 }
 
-/// Starts one group with a consistent core, and delivers all messages.
+/// Starts one group and delivers all messages.
 pub(crate) fn start(nodes: u16, replicas: usize, write_quorum: usize, config: Config) -> Cluster {
-    let mut cluster = Cluster::start_with_core(nodes, 1, replicas, write_quorum, config);
+    let mut cluster = Cluster::start(nodes, 1, replicas, write_quorum, config);
     cluster.settle();
     cluster
 }
@@ -42,7 +47,7 @@ pub(crate) fn three() -> Cluster {
 
 /// Starts three nodes and runs them for 5 ms, by when the followers know the commit index.
 pub(crate) fn warm(config: Config) -> Cluster {
-    let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config);
+    let mut cluster = Cluster::start(3, 1, 3, 2, config);
     cluster.run_for(5);
     cluster
 }

@@ -55,6 +55,7 @@ fn one_update_can_both_form_a_group_and_change_it() {
     let change = record.change_live(Epoch(1), me, members, write_quorum).expect("it leads");
     let settings = short_log(64).build().expect("valid settings");
     let mut engine = Engine::new(settings, me, vec![GroupConfig::undecided(G, slots)]);
+    engine.set_containing(false);
     let update = record.news();
     let now = Instant(1_000_000_000);
     let mut asks = Vec::new();
@@ -457,7 +458,7 @@ fn an_update_that_finds_the_log_full_is_retried() {
     // There are 16 segments, and none is freed before its entries commit.
     let config =
         Config { log_bytes: 4 << 10, segment_bytes: 256, key_bytes_max: 64, value_bytes_max: 128, ..short_log(64) };
-    let cluster = Cluster::start_with_core(2, 33, 2, 2, config);
+    let cluster = Cluster::start(2, 33, 2, 2, config);
     let waiting = |node| cluster.engine(node).status().iter().filter(|group| group.last == LogIndex(0)).count();
     assert_eq!(waiting(A), 17, "one that it leads, and 16 without entries from their leader");
     assert!(cluster.engine(A).wake_at().is_some());

@@ -5,7 +5,6 @@ mod watches;
 use quorate_engine::Level;
 use quorate_engine::changes::{ChangeId, Wanted};
 use quorate_engine::config::Config;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{EntryId, Epoch, LogIndex, NodeId};
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op};
@@ -42,14 +41,11 @@ fn watch(cluster: &mut Cluster) -> EntryId {
 }
 
 #[test]
-fn the_envelope_keeps_its_bytes_and_needs_version_2() {
+fn the_envelope_keeps_its_bytes() {
     let command = Condition::NotEqual(b"o").set(&set(b"k", b"v"));
     let head = [&[51, 0x80, 0, 0, 1, 0, 0, 0, 43, 0, 0, 0, 0, 0, 0, 0, 1, 2][..], &[0; 14]].concat();
     let bytes = encoded(command.command());
     assert_eq!(bytes, [&head[..], b"k\x01\0\0\0o\x22\0\0\0", &set(b"k", b"v").head(), b"kv"].concat());
-    for command in [command.command(), Carried { fence: None, request: Some(b"0-a") }.around(&bytes)] {
-        assert!(command.needs_upgrade(FeatureVersion::V1) && !command.needs_upgrade(FeatureVersion::V2));
-    }
 }
 
 #[test]

@@ -152,7 +152,7 @@ pub(crate) fn no_change_of_voters_loses_an_acknowledged_write() {
         Birth { slots: SlotMap::new(1).expect("in range"), nodes: vec![NodeId(1)], replicas: 1, write_quorum: 1 };
     let mut state = State::new(bootstrap);
     for node in (1..=3).map(NodeId) {
-        state.apply(&Command::Register { node, nonce: FeatureVersion::V3.nonce(1), is_cache: false });
+        state.apply(&Command::Register { node, nonce: FeatureVersion::LATEST.nonce(1), is_cache: false });
     }
     Eras(state).checker().spawn_bfs().join().assert_properties();
 }

@@ -85,7 +85,7 @@ pub(super) fn command(script: &mut Script<'_>, keys: &[&[u8]]) -> Vec<u8> {
 
 fn call(script: &mut Script<'_>, key: &[u8], input: &[u8]) -> Vec<u8> {
     let encoded = Call::new(key, Echo::NAME, input).encode();
-    // A leader puts the version there, with a mark from feature version 5.
+    // A leader puts the version there, with a mark that old entries lack.
     let call = Command { time: script.choose(&[1, (1 << 32) + 1, 0, 2]), ..encoded.command() };
     attribute(&call, script.choose(&[None, Some("ann")]), FeatureVersion::LATEST).unwrap_or_else(|| encode(&call))
 }

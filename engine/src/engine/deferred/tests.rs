@@ -20,7 +20,6 @@ const COUNT: u64 = 1_000;
 fn start(write_quorum: usize) -> Cluster {
     let mut cluster = Cluster::start(3, 4, 3, write_quorum, Config::default());
     cluster.run_for(1);
-    NODES.into_iter().for_each(|node| cluster.engine_mut(node).defer_applying());
     cluster
 }
 
@@ -108,7 +107,7 @@ fn a_panic_beside_a_half_applied_entry_leaves_the_state_intact() {
     begin_transaction(&mut cluster);
     let (before, engine) = (applied(&cluster, NODES[0]), cluster.engine_mut(NODES[0]));
     let position = engine.position(GROUP).unwrap();
-    engine.contain_panics();
+    engine.set_containing(true);
     engine.guard_routine::<()>(position, |_, _| std::panic::resume_unwind(Box::new("injected")));
     let panic = engine.take_panics()[0];
     assert_eq!((panic.is_intact, panic.applied.0), (true, before + 1));

@@ -14,7 +14,7 @@ const KEY_COUNT: usize = 600;
 /// Returns a new engine, and the saved groups of a node that it has staged.
 fn staged() -> (Engine, Recovery) {
     let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
-    let mut cluster = Cluster::start_with_core(3, GROUP_COUNT, 3, 2, config.clone());
+    let mut cluster = Cluster::start(3, GROUP_COUNT, 3, 2, config.clone());
     cluster.settle();
     for number in 0..KEY_COUNT {
         cluster.set(number.to_string().as_bytes(), &[0; 1000]);

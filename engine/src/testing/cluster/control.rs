@@ -11,9 +11,6 @@ use crate::control::update::GroupNews;
 
 impl Cluster {
     /// Has a member of `group` take over; all members stay.
-    ///
-    /// # Panics
-    /// If there is no core.
     pub fn take_over(&mut self, group: GroupId, leader: NodeId) {
         let members = self.record(group).active().members.clone();
         self.change(group, ChangeKind::Takeover, leader, members);
@@ -27,38 +24,31 @@ impl Cluster {
     }
 
     /// Places `group` on these nodes, and has its leader make their current incarnations the members.
-    ///
-    /// # Panics
-    /// If there is no core.
     pub fn change_members(&mut self, group: GroupId, nodes: &[NodeId]) {
         self.place(group, nodes);
-        let core = self.core.as_ref().expect("there is a core");
-        let members = nodes.iter().filter_map(|node| core.current(*node)).map(Member::from).collect();
+        let members = nodes.iter().filter_map(|node| self.core.current(*node)).map(Member::from).collect();
         let leader = self.record(group).active().leader;
         self.change(group, ChangeKind::Live, leader, members);
     }
 
     /// Returns the core's state.
-    ///
-    /// # Panics
-    /// If there is no core.
     #[must_use]
     pub fn core(&self) -> &State {
-        self.core.as_ref().expect("there is a core")
+        &self.core
     }
 
     /// Restores the core from an earlier state, losing all later decisions.
     pub fn restore_core(&mut self, known: &State) {
-        self.core = Some(known.restored(0, NodeId(1)));
+        self.core = known.restored(0, NodeId(1));
     }
 
     /// Accepts data loss: `group` continues with what the current incarnations of these nodes hold, led by the first;
     /// other members are declared dead. After [`Self::restore_core`], the replica with the most complete log leads.
     ///
     /// # Panics
-    /// If there is no core.
+    /// If the group is not formed, or the first node has not registered.
     pub fn accept_loss(&mut self, group: GroupId, nodes: &[NodeId]) {
-        let core = self.core.as_mut().expect("there is a core");
+        let core = &mut self.core;
         let record = core.group(group).expect("it is formed");
         let (version, write_quorum) = (record.version(), record.active().write_quorum);
         let members = nodes.iter().filter_map(|node| core.current(*node)).map(Member::from).collect();
@@ -70,11 +60,8 @@ impl Cluster {
     }
 
     /// Sets the target placement of `group`; its members do not change yet.
-    ///
-    /// # Panics
-    /// If there is no core.
     pub fn place(&mut self, group: GroupId, nodes: &[NodeId]) {
-        self.core.as_mut().expect("there is a core").apply(&Place { group, nodes: nodes.to_vec() });
+        self.core.apply(&Place { group, nodes: nodes.to_vec() });
         self.tell();
     }
 
@@ -97,17 +84,17 @@ impl Cluster {
     /// Returns the core's record of a group.
     ///
     /// # Panics
-    /// If there is no core, or it has not formed the group.
+    /// If the core has not formed the group.
     #[must_use]
     pub fn record(&self, group: GroupId) -> &Record {
-        self.core.as_ref().and_then(|core| core.group(group)).expect("there is a core that has formed the group")
+        self.core.group(group).expect("the core has formed the group")
     }
 
     pub(super) fn change(&mut self, group: GroupId, kind: ChangeKind, leader: NodeId, members: Vec<Member>) {
         let record = self.record(group);
         let (version, write_quorum) = (record.version(), record.active().write_quorum);
         let planned = Planned { group, version, kind, leader, members, write_quorum };
-        self.core.as_mut().expect("there is a core").apply(&Change(vec![planned]));
+        self.core.apply(&Change(vec![planned]));
         self.tell();
     }
 
@@ -119,8 +106,7 @@ impl Cluster {
             let (group, active) = (*group, record.active().clone());
             match *ask {
                 Ask::Activate { epoch } => {
-                    let core = self.core.as_mut().expect("only a cluster with a core has requests for it");
-                    core.apply(&Activate(vec![Activation { group, epoch, caller: *caller }]));
+                    self.core.apply(&Activate(vec![Activation { group, epoch, caller: *caller }]));
                     self.tell();
                 }
                 Ask::Promote { learner, .. } if !self.keeps_learners && self.record(group).pending().is_none() => {
@@ -147,7 +133,7 @@ impl Cluster {
 
     /// Sends the configuration updates to all nodes.
     pub(super) fn tell(&mut self) {
-        let Some(core) = &self.core else { return };
+        let core = &self.core;
         let news = core.groups().filter_map(|record| core.news(record.active().group));
         let news: Vec<GroupNews> = news.map(|news| GroupNews::of(core, news)).collect();
         let told = self.node_ids().into_iter().filter(|place| !self.untold.contains(place)).collect::<Vec<_>>();

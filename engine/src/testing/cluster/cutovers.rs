@@ -12,7 +12,7 @@ impl Cluster {
     /// Has the core begin to split a group in two; the second part begins with the slot `at`.
     ///
     /// # Panics
-    /// If there is no core, or it refuses.
+    /// If the core refuses.
     pub fn split(&mut self, group: GroupId, at: Slot) {
         self.order(&Order::Reshape(Reshape::Split { group, at: vec![at], leaders: Vec::new() }));
     }
@@ -20,7 +20,7 @@ impl Cluster {
     /// Has the core begin to merge two groups that have the same members and leader.
     ///
     /// # Panics
-    /// If there is no core, or it refuses.
+    /// If the core refuses.
     pub fn merge(&mut self, first: GroupId, second: GroupId) {
         self.order(&Order::Reshape(Reshape::Merge { first, second }));
     }
@@ -40,9 +40,9 @@ impl Cluster {
     /// Returns the group that owns a slot, according to the core.
     #[must_use]
     pub fn group_of(&self, slot: Slot) -> GroupId {
-        let mut groups = self.core.iter().flat_map(|core| core.groups()).map(|record| record.active());
+        let mut groups = self.core.groups().map(|record| record.active());
         let formed = groups.find(|active| active.slots.contains(slot));
-        formed.map_or_else(|| self.placement.slots().group_of(slot), |active| active.group)
+        formed.map_or_else(|| self.slots.group_of(slot), |active| active.group)
     }
 
     /// Returns the group that owns a slot, according to the process at an address.
@@ -54,10 +54,10 @@ impl Cluster {
     /// Gives the core an order.
     ///
     /// # Panics
-    /// If there is no core, or it refuses.
+    /// If the core refuses.
     pub fn order(&mut self, order: &Order) {
         self.next_token += 1;
-        let core = self.core.as_mut().expect("there is a core");
+        let core = &mut self.core;
         let Operation::Set { key, value, version } = order.operation() else {
             unreachable!("an order is a write to a key of the core")
         };

@@ -30,12 +30,9 @@ impl Cluster {
     }
 
     /// Has the core change N, R and W, and returns its outcome. [`Cluster::plan`] then moves the groups.
-    ///
-    /// # Panics
-    /// If there is no core.
     pub fn configure_quorums(&mut self, config: QuorumConfig) -> Option<Outcome> {
         self.next_token += 1;
-        let core = self.core.as_mut().expect("there is a core");
+        let core = &mut self.core;
         let outcome = core.apply(&configuring(core, self.next_token, config)?).outcome;
         let policy = core.quorum_policy()?;
         self.set_quorum_policy(&policy);
@@ -44,11 +41,8 @@ impl Cluster {
     }
 
     /// Runs the production planner once. It suspects the nodes that are paused or down.
-    ///
-    /// # Panics
-    /// If there is no core.
     pub fn plan(&mut self) {
-        let core = self.core.as_mut().expect("there is a core");
+        let core = &mut self.core;
         let (timeout, now) = (Duration::from_millis(100), Instant(1_000_000_000));
         let mut detector = Detector::new(timeout, Vec::new());
         core.runs().for_each(|run| detector.expect(run, Instant(0)));

@@ -2,10 +2,8 @@
 
 use super::Cluster;
 use crate::base::feature::FeatureVersion;
-use crate::base::ids::{GroupId, NodeId, ReplicaId};
-use crate::config::GroupConfig;
+use crate::base::ids::{NodeId, ReplicaId};
 use crate::control::state::{Resumption, Saved};
-use crate::engine::Engine;
 use crate::shard::versions::Versions;
 use crate::shard::wal::{Heir, Recorder, Recovery, WalError};
 use crate::testing::disk::MemoryDisk;
@@ -24,7 +22,7 @@ impl Cluster {
     /// Stops a node at once, and saves its data.
     ///
     /// # Panics
-    /// If there is no core, or the node is down.
+    /// If the node is down.
     pub fn stop(&mut self, node: NodeId) -> Stopped {
         let (run, now, mut disk) = (self.replica(node), self.now, MemoryDisk::default());
         Recorder::save(self.engine_mut(node), &mut Versions::new(""), now, &mut disk).expect("memory takes all");
@@ -54,20 +52,15 @@ impl Cluster {
     }
 
     fn start_with_log(&mut self, Stopped { disk, run, nonce: old }: &Stopped, saved: Saved) -> Result<(), WalError> {
-        let (slots, settings) = (self.placement.slots(), self.config.clone().build().expect("valid settings"));
-        let settings = settings.with_machines(self.machines.clone());
         let mut recovery = Recovery::default();
-        recovery.read(&mut disk.clone(), &settings, |_| true)?;
-        let groups =
-            (0..slots.group_count()).map(GroupId).map(|group| GroupConfig::undecided(group, slots.slots_of(group)));
+        recovery.read(&mut disk.clone(), &self.settings(), |_| true)?;
         let (mut core, start) = (self.core().clone(), self.next_token + 1);
         let resumption = Resumption { run: *run, old: *old, new: FeatureVersion::LATEST.nonce(start), saved };
         let me = core.apply(&resumption.command()).registered.expect("the core accepts it");
         assert_eq!(me == *run, saved == Saved::All);
-        let mut engine = Engine::new(settings.with_lazy_followers(self.batch_interval), me, groups.collect());
-        engine.advance_feature_version(FeatureVersion::LATEST);
+        let mut engine = self.new_engine(me);
         recovery.fit(&engine)?;
-        (self.core, self.next_token) = (Some(core), start);
+        (self.core, self.next_token) = (core, start);
         let heir = Heir { is_same_incarnation: me == *run, start: u32::try_from(start).expect("few requests") };
         recovery.resume(&mut engine, &mut Versions::new(""), self.now, heir);
         self.nodes.insert(run.node, (me, engine));

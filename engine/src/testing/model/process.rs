@@ -146,6 +146,9 @@ impl Processes {
             request_timeout: Duration::from_secs(60),
             scrub_keys: 0,
             timer_lists: 8,
+            // The fingerprint does not cover the ranking of lazy followers.
+            batch_interval: Duration::ZERO,
+            is_lease_adaptive: false,
             ..Config::default()
         };
         let settings = config.build().expect("valid settings");
@@ -154,11 +157,11 @@ impl Processes {
 
     /// Call before any process starts.
     pub(super) fn adapt_leases(&mut self) {
-        self.settings = self.settings.clone().with_adaptive_lease(true);
+        self.settings = Config { is_lease_adaptive: true, ..(*self.settings).clone() }.build().expect("valid settings");
     }
 
     pub(super) fn is_lease_adaptive(&self) -> bool {
-        self.settings.is_lease_adaptive()
+        self.settings.is_lease_adaptive
     }
 
     pub(super) fn get(&self, state: u32) -> &Process {
@@ -246,9 +249,10 @@ impl Processes {
 
     fn engine(&self, me: ReplicaId) -> Engine {
         let mut engine = Engine::new(self.settings.clone(), me, vec![GroupConfig::undecided(GROUP, self.slots)]);
-        if self.is_lease_adaptive() {
-            engine.advance_feature_version(FeatureVersion::V5);
-        }
+        engine.advance_feature_version(FeatureVersion::LATEST);
+        engine.set_containing(false);
+        // The fingerprint does not cover deferred applying.
+        engine.apply_at_once();
         engine
     }
 
@@ -306,6 +310,7 @@ impl Processes {
             Act::Lose(peer) => take(me, mails, engine.handle(now, Input::PeerLost(peer)), step),
         }
         take(me, mails, engine.end_turn(now), step);
+        take(me, mails, engine.give_up_superseded(), step);
     }
 
     fn group_in(&self, engine: &Engine) -> GroupId {

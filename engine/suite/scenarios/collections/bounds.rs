@@ -1,25 +1,20 @@
 //! A bound on a command's size does not change its answer: it does everything, returns a part that Redis allows, or fails.
 
 use quorate_engine::config::Config;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::machine::collections::{ELEMENTS_MAX, following};
 use quorate_engine::machine::command::Command;
-use quorate_engine::machine::custom::Machines;
 use quorate_engine::machine::extension::Encoded;
 use quorate_engine::machine::extension::transaction::Transaction;
 use quorate_engine::testing::cluster::{Cluster, End};
 use quorate_engine::testing::collections::{claim, command, texts};
 
 use super::rules::run;
-use crate::support::{assert_starts, config, encoded};
+use crate::support::{assert_starts, config, encoded, warm};
 
 const TOO_LONG: &str = "ERR the reply would be too long";
 
-fn start(version: FeatureVersion, answer_bytes_max: usize) -> Cluster {
-    let config = Config { answer_bytes_max, value_bytes_max: 32 << 10, ..config() };
-    let mut cluster = Cluster::start_at_version(config, Machines::default(), version);
-    cluster.run_for(5);
-    cluster
+fn start(answer_bytes_max: usize) -> Cluster {
+    warm(Config { answer_bytes_max, value_bytes_max: 32 << 10, ..config() })
 }
 
 fn answer(cluster: &mut Cluster, request: Command<'_>) -> Vec<u8> {
@@ -56,8 +51,8 @@ fn transaction(lines: &[&str]) -> Encoded {
 }
 
 /// Has the consumer `dead` read 100 entries of 20 kB.
-fn with_backlog(version: FeatureVersion, answer_bytes_max: usize) -> Cluster {
-    let mut cluster = start(version, answer_bytes_max);
+fn with_backlog(answer_bytes_max: usize) -> Cluster {
+    let mut cluster = start(answer_bytes_max);
     assert_eq!(run(&mut cluster, "xgroup|create s g 0 MKSTREAM"), "OK");
     repeat(&mut cluster, 100, "xadd s # f _");
     while !names(&mut cluster, "xreadgroup GROUP g dead STREAMS s >").is_empty() {}
@@ -65,17 +60,15 @@ fn with_backlog(version: FeatureVersion, answer_bytes_max: usize) -> Cluster {
 }
 
 #[test]
-fn xclaim_claims_every_entry_unless_its_log_entry_is_older() {
-    for (version, count) in [(FeatureVersion::V5, 53), (FeatureVersion::V6, 100)] {
-        let mut cluster = with_backlog(version, 32 << 20);
-        assert_eq!(names(&mut cluster, &format!("xclaim s g heir 0 {}", ids(100).join(" "))), ids(count));
-        assert_eq!(run(&mut cluster, "xgroup|delconsumer s g dead"), (100 - count).to_string());
-    }
+fn xclaim_claims_every_entry() {
+    let mut cluster = with_backlog(32 << 20);
+    assert_eq!(names(&mut cluster, &format!("xclaim s g heir 0 {}", ids(100).join(" "))), ids(100));
+    assert_eq!(run(&mut cluster, "xgroup|delconsumer s g dead"), "0");
 }
 
 #[test]
 fn xclaim_does_nothing_if_its_reply_would_not_fit() {
-    let (mut cluster, all) = (with_backlog(FeatureVersion::V6, 1 << 20), ids(100).join(" "));
+    let (mut cluster, all) = (with_backlog(1 << 20), ids(100).join(" "));
     assert_starts(&run(&mut cluster, &format!("xclaim s g heir 0 {all} LASTID 200")), TOO_LONG);
     let groups = "[{name: g, consumers: 1, pending: 100, last-delivered-id: 100-0, entries-read: 100, lag: 0}]";
     assert_eq!(run(&mut cluster, "xinfo|groups s"), groups);
@@ -87,7 +80,7 @@ fn xclaim_does_nothing_if_its_reply_would_not_fit() {
 
 #[test]
 fn xclaim_takes_more_than_10000_ids() {
-    let (mut cluster, all) = (start(FeatureVersion::V6, 32 << 20), ids(10_001));
+    let (mut cluster, all) = (start(32 << 20), ids(10_001));
     let adds: Vec<String> = all.iter().map(|id| format!("xadd s {id} f v")).collect();
     answer(&mut cluster, transaction(&adds.iter().map(String::as_str).collect::<Vec<_>>()).command());
     assert_eq!(run(&mut cluster, "xgroup|create s g $"), "OK");
@@ -96,7 +89,7 @@ fn xclaim_takes_more_than_10000_ids() {
 
 #[test]
 fn busy_streams_leave_room_for_a_later_one() {
-    let mut cluster = start(FeatureVersion::V6, 1 << 20);
+    let mut cluster = start(1 << 20);
     for (key, count) in [("{m}a", 60), ("{m}b", 60), ("{m}c", 1)] {
         assert_eq!(run(&mut cluster, &format!("xgroup|create {key} g 0 MKSTREAM")), "OK");
         repeat(&mut cluster, count, &format!("xadd {key} # f _"));
@@ -112,7 +105,7 @@ fn busy_streams_leave_room_for_a_later_one() {
 
 #[test]
 fn xreadgroup_leaves_new_entries_for_later_if_one_entry_of_each_stream_does_not_fit() {
-    let mut cluster = start(FeatureVersion::V6, 50_000);
+    let mut cluster = start(50_000);
     repeat(&mut cluster, 3, "xgroup|create {m}# g 0 MKSTREAM");
     repeat(&mut cluster, 3, "xadd {m}# 1 f _");
     let read = "xreadgroup GROUP g w STREAMS {m}1 {m}2 {m}3";
@@ -125,7 +118,7 @@ fn xreadgroup_leaves_new_entries_for_later_if_one_entry_of_each_stream_does_not_
 
 #[test]
 fn a_blocking_xreadgroup_delivers_what_its_receipt_can_hold() {
-    let (mut cluster, mut count) = (start(FeatureVersion::V6, 32 << 20), 0);
+    let (mut cluster, mut count) = (start(32 << 20), 0);
     repeat(&mut cluster, 20, "xgroup|create {m}# g 0 MKSTREAM");
     repeat(&mut cluster, 20, "xadd {m}# 1 f _");
     let keys: Vec<_> = (1..=20).map(|number| format!("{{m}}{number}")).collect();
@@ -138,7 +131,7 @@ fn a_blocking_xreadgroup_delivers_what_its_receipt_can_hold() {
 
 #[test]
 fn a_reader_that_has_fallen_behind_catches_up() {
-    let (mut cluster, mut seen) = (start(FeatureVersion::V6, 100_000), Vec::<String>::new());
+    let (mut cluster, mut seen) = (start(100_000), Vec::<String>::new());
     repeat(&mut cluster, 20, "xadd s # f _");
     while seen.len() < 20 {
         let found = names(&mut cluster, &format!("xread STREAMS s {}", seen.last().map_or("0", String::as_str)));
@@ -150,15 +143,12 @@ fn a_reader_that_has_fallen_behind_catches_up() {
 }
 
 #[test]
-fn xread_returns_a_part_in_a_transaction_unless_its_log_entry_is_older() {
-    let mut replies = [FeatureVersion::V5, FeatureVersion::V6].into_iter().map(|version| {
-        let mut cluster = start(version, 100_000);
-        repeat(&mut cluster, 20, "xadd s # f _");
-        let request = transaction(&["xadd s 21 f v", "xread STREAMS s 0"]);
-        String::from_utf8_lossy(&answer(&mut cluster, request.command())).into_owned()
-    });
-    assert!(replies.next().is_some_and(|reply| reply.contains("EXECUTED")));
-    assert!(replies.next().is_some_and(|reply| reply.contains("2-0") && !reply.contains("3-0")));
+fn xread_returns_a_part_in_a_transaction() {
+    let mut cluster = start(100_000);
+    repeat(&mut cluster, 20, "xadd s # f _");
+    let reply = answer(&mut cluster, transaction(&["xadd s 21 f v", "xread STREAMS s 0"]).command());
+    let reply = String::from_utf8_lossy(&reply);
+    assert!(reply.contains("2-0") && !reply.contains("3-0"));
 }
 
 /// Returns how many of the elements from [`repeat`] a request answers.
@@ -174,7 +164,7 @@ fn a_pop_takes_its_whole_count_or_what_fits() {
         ("zadd k # #_", "zcard k", &["zpopmin k", "zpopmax k", "zmpop 1 k MIN COUNT", "bzmpop 0 1 k MAX COUNT"]),
         ("sadd k #_", "scard k", &["spop k"]),
     ] {
-        let mut cluster = start(FeatureVersion::V6, 500_000);
+        let mut cluster = start(500_000);
         for pop in pops {
             repeat(&mut cluster, 15, fill);
             for (count, taken, left) in [(15, 12, "3"), (1_000_000, 3, "0")] {
@@ -187,7 +177,7 @@ fn a_pop_takes_its_whole_count_or_what_fits() {
 
 #[test]
 fn a_pop_takes_one_element_that_exceeds_its_limit() {
-    let mut cluster = start(FeatureVersion::V6, 36_000);
+    let mut cluster = start(36_000);
     repeat(&mut cluster, 3, "rpush k _");
     for pop in ["lpop k 3", "lmpop 1 k LEFT COUNT 3"] {
         assert_eq!(popped_count(&mut cluster, command(pop).command()), 1, "{pop}");
@@ -196,7 +186,7 @@ fn a_pop_takes_one_element_that_exceeds_its_limit() {
 
 #[test]
 fn a_blocking_pop_takes_what_its_receipt_can_hold() {
-    let mut cluster = start(FeatureVersion::V6, 32 << 20);
+    let mut cluster = start(32 << 20);
     repeat(&mut cluster, 100, "rpush k _");
     let request = claim(&command("blmpop 0 1 k LEFT COUNT 100"), 1);
     let count = popped_count(&mut cluster, Command::check(&request).expect("a valid command"));
@@ -206,21 +196,18 @@ fn a_blocking_pop_takes_what_its_receipt_can_hold() {
 
 #[test]
 fn the_pops_of_a_transaction_share_the_room() {
-    for version in [FeatureVersion::V5, FeatureVersion::V6] {
-        let mut cluster = start(version, 500_000);
-        repeat(&mut cluster, 40, "rpush k _");
-        assert_eq!(popped_count(&mut cluster, transaction(&["lpop k 10", "lpop k 1"]).command()), 7);
-        // The leader evaluates these, and each takes half of the room that is left.
-        assert_eq!(popped_count(&mut cluster, transaction(&["lmpop 1 k LEFT COUNT 40"; 3]).command()), 12 + 6 + 3);
-        assert_eq!(run(&mut cluster, "llen k"), "12");
-    }
+    let mut cluster = start(500_000);
+    repeat(&mut cluster, 40, "rpush k _");
+    assert_eq!(popped_count(&mut cluster, transaction(&["lpop k 10", "lpop k 1"]).command()), 7);
+    // The leader evaluates these, and each takes half of the room that is left.
+    assert_eq!(popped_count(&mut cluster, transaction(&["lmpop 1 k LEFT COUNT 40"; 3]).command()), 12 + 6 + 3);
+    assert_eq!(run(&mut cluster, "llen k"), "12");
 }
 
 #[test]
 fn a_command_on_one_key_takes_150000_arguments() {
-    let (mut cluster, many) = (start(FeatureVersion::V6, 32 << 20), ids(150_000).join(" "));
+    let (mut cluster, many) = (start(32 << 20), ids(150_000).join(" "));
     let delete = command(&format!("xdel s {many}"));
-    assert_eq!(delete.command().min_version(), FeatureVersion::V6);
     assert!(command(&format!("sunion {many}")).command().validate().is_err());
     for id in ["1", "150000", "150001"] {
         run(&mut cluster, &format!("xadd s {id} f v"));
@@ -232,7 +219,7 @@ fn a_command_on_one_key_takes_150000_arguments() {
 #[test]
 #[ignore = "slow; `.ci/run` runs it"]
 fn a_pop_takes_more_elements_than_one_step() {
-    let (mut cluster, count) = (start(FeatureVersion::V6, 32 << 20), ELEMENTS_MAX + 1);
+    let (mut cluster, count) = (start(32 << 20), ELEMENTS_MAX + 1);
     for pop in ["lpop k", "lmpop 1 k LEFT COUNT"] {
         answer(&mut cluster, command(&format!("rpush k {}", ids(count).join(" "))).command());
         assert!(names(&mut cluster, &format!("{pop} {count}")) == ids(count), "{pop}");
@@ -249,20 +236,18 @@ fn a_pop_takes_more_elements_than_one_step() {
 }
 
 #[test]
-fn a_stream_has_an_identity_unless_its_first_log_entry_is_older() {
-    for (version, mark_bytes) in [(FeatureVersion::V5, 16), (FeatureVersion::V6, 24)] {
-        let mut cluster = start(version, 1 << 20);
-        answer(&mut cluster, Command { time: 1, ..command("xadd s 1 f v").command() });
-        let reply = answer(&mut cluster, following::request(b"s", "0", b"", std::time::Duration::ZERO).command());
-        // The mark follows the heads of the array and of its first string.
-        assert_eq!(reply[6], mark_bytes, "{version}");
-    }
+fn a_stream_has_an_identity() {
+    let mut cluster = start(1 << 20);
+    answer(&mut cluster, Command { time: 1, ..command("xadd s 1 f v").command() });
+    let reply = answer(&mut cluster, following::request(b"s", "0", b"", std::time::Duration::ZERO).command());
+    // The mark follows the heads of the array and of its first string.
+    assert_eq!(reply[6], 24);
 }
 
 #[test]
 fn a_follower_gets_as_many_entries_as_fit_in_half_a_reply() {
     let batch_len = |answer_bytes_max| {
-        let mut cluster = start(FeatureVersion::LATEST, answer_bytes_max);
+        let mut cluster = start(answer_bytes_max);
         for first in (1..=3_000).step_by(100) {
             let lines: Vec<String> = (first..first + 100).map(|id| format!("xadd s {id} f value")).collect();
             answer(&mut cluster, transaction(&Vec::from_iter(lines.iter().map(String::as_str))).command());

@@ -7,7 +7,7 @@ use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::testing::collections::{command, wait_for};
 
 use super::run;
-use crate::support::{A, Calls, G, config, grant, warm};
+use crate::support::{A, Calls, G, config, fixed_lease, grant, warm};
 
 #[test]
 fn many_groups_are_woken_in_short_turns() {
@@ -39,7 +39,7 @@ const READ_BOTH: &str = "xreadgroup group g ann block 0 streams {s}quiet {s}busy
 
 /// Starts a cluster in which the consumer of [`READ_BOTH`] has just been created.
 fn with_consumer() -> Cluster {
-    let mut cluster = warm(config());
+    let mut cluster = warm(fixed_lease());
     for key in ["{s}quiet", "{s}busy"] {
         assert_eq!(run(&mut cluster, &format!("xgroup|create {key} g 0 mkstream")), "OK");
     }

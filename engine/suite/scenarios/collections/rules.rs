@@ -10,7 +10,7 @@ use quorate_engine::testing::collections::{
     Counting, claim, command, reserve, suspend_scripts, wait_for, with_id, woken_claim,
 };
 
-use crate::support::{A, B, C, Calls, G, config, grant, ns, set, warm};
+use crate::support::{A, B, C, Calls, G, config, fixed_lease, grant, ns, set, warm};
 
 fn send(cluster: &mut Cluster, bytes: &[u8]) -> Token {
     cluster.submit(Command::check(bytes).expect("a valid command"))
@@ -92,7 +92,7 @@ fn suspended(cluster: &mut Cluster, turn_count: u32) -> Token {
 
 #[test]
 pub(crate) fn a_suspended_script_delays_later_writes_and_no_reads() {
-    let mut cluster = warm(config());
+    let mut cluster = warm(fixed_lease());
     cluster.write(b"n", b"5");
     let script = suspended(&mut cluster, 2_000);
     let write = cluster.set(b"n", b"10");

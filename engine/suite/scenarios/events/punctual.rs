@@ -84,7 +84,6 @@ fn lag_without_sources_is_refused_and_creates_nothing() {
     let mut shop = Shop::start("", |_| {});
     assert_eq!(shop.code(lag(5).build(b"other")), "ERR");
     assert!(shown_options(&mut shop, b"other").starts_with("ERR no such stream"));
-    assert_eq!(events::options(STREAM).unwrap().command().min_version(), FeatureVersion::V3);
 }
 
 #[test]

@@ -270,44 +270,6 @@ fn a_full_node_keeps_all_events_and_refuses_only_new_inputs() {
 }
 
 #[test]
-fn a_machine_with_a_stream_runs_only_from_feature_version_5() {
-    let mut cluster = start_with(config(), FeatureVersion::V4);
-    let last = cluster.status(A, G).last;
-    assert!(call_once(&mut cluster, "1").contains("feature version 5"));
-    assert_eq!(cluster.status(A, G).last, last);
-    for node in [A, B, C] {
-        cluster.engine_mut(node).advance_feature_version(FeatureVersion::V5);
-    }
-    assert_eq!(call_once(&mut cluster, "1"), "done");
-    assert_stream(&mut cluster, 1, "1-0");
-}
-
-#[test]
-fn a_read_waits_for_a_new_leader_to_learn_of_feature_version_5_but_holds_up_no_write() {
-    let mut cluster = start_with(config(), FeatureVersion::V4);
-    cluster.engine_mut(A).advance_feature_version(FeatureVersion::V5);
-    assert_eq!(call(&mut cluster, "1"), "done");
-    cluster.crash(A);
-    cluster.take_over(G, B);
-    cluster.run_for(1_000);
-
-    let read = send(&mut cluster, LEN, LogIndex(0));
-    let write = cluster.set(b"other", b"v");
-    cluster.run_for(5);
-    assert!(matches!(cluster.end(read), Some(End::Refused(_))));
-    cluster.assert_done(write);
-
-    let read = send(&mut cluster, LEN, LogIndex(0));
-    cluster.run_for(5);
-    assert_eq!(cluster.end(read), None);
-    for node in [B, C] {
-        cluster.engine_mut(node).advance_feature_version(FeatureVersion::V5);
-    }
-    cluster.run_for(5);
-    assert_eq!(cluster.told(read), "1");
-}
-
-#[test]
 fn a_watch_on_the_stream_conflicts_only_with_the_events_of_later_inputs() {
     let mut cluster = start();
     for (later, expected) in [("0", "[1]"), ("1", "nil"), ("0", "[2]")] {

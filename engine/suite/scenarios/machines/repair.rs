@@ -239,7 +239,7 @@ fn a_repair_is_cancelled_when_its_instance_is_frozen_or_deleted() {
 
 /// Once a slow repair has begun, applies `maintenance` and cuts off the sound follower.
 fn interrupt_repair(maintenance: Option<Maintenance>) -> Cluster {
-    let mut cluster = start(Config { copy_rate: 128 << 10, ..config() });
+    let mut cluster = start(Config { copy_rate: 128 << 10, has_adaptive_copy_rate: false, ..config() });
     for key in 0..100_u8 {
         cluster.set(&[key], &[0; 16_000]);
         cluster.run_for(1);

@@ -3,7 +3,6 @@
 use std::cell::Cell;
 
 use quorate_engine::config::Config;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_engine::machine::custom::{
     Call, Context, INSTANCE_BYTES_MAX, Machine, Machines, Maintenance, RestoreError, SnapshotPart,
@@ -61,10 +60,10 @@ impl Machine for Book {
 }
 
 /// Starts with one order, which has left the log.
-fn start(config: Config, version: FeatureVersion, padding_bytes: usize) -> Cluster {
+fn start(config: Config, padding_bytes: usize) -> Cluster {
     PADDING_BYTES.set(padding_bytes);
     IS_BROKEN.set(false);
-    let mut cluster = Cluster::start_at_version(config, Machines::default().with::<Book>(), version);
+    let mut cluster = Cluster::start_with_machines(config, Machines::default().with::<Book>());
     activate(&mut cluster);
     assert_eq!(order(&mut cluster), "1");
     for _ in 0..100 {
@@ -113,22 +112,20 @@ fn rejoin(cluster: &mut Cluster, node: NodeId) {
 
 #[test]
 fn a_snapshot_above_the_limit_of_an_instance_survives_a_rejoin_and_a_stop_of_all_nodes() {
-    for version in [FeatureVersion::V5, FeatureVersion::LATEST] {
-        let mut cluster = start(Config { copy_rate: 1 << 30, ..short_log(64) }, version, INSTANCE_BYTES_MAX + 1);
-        rejoin(&mut cluster, C);
-        let stopped = [A, B, C].map(|node| cluster.stop(node));
-        stopped.iter().for_each(|node| cluster.start_from(node).unwrap());
-        lead(&mut cluster, C);
-        assert_eq!(order(&mut cluster), "2");
-        assert!(ALL.iter().all(|node| cluster.engine(*node).instance_without_state().is_none()));
-        cluster.check();
-    }
+    let mut cluster = start(Config { copy_rate: 1 << 30, ..short_log(64) }, INSTANCE_BYTES_MAX + 1);
+    rejoin(&mut cluster, C);
+    let stopped = [A, B, C].map(|node| cluster.stop(node));
+    stopped.iter().for_each(|node| cluster.start_from(node).unwrap());
+    lead(&mut cluster, C);
+    assert_eq!(order(&mut cluster), "2");
+    assert!(ALL.iter().all(|node| cluster.engine(*node).instance_without_state().is_none()));
+    cluster.check();
 }
 
 #[test]
 fn orders_that_arrive_between_the_pieces_of_a_snapshot_follow_it() {
     let config = Config { chunk_bytes: 8, chunks_in_flight: 2, ..short_log(64) };
-    let (mut cluster, mut count) = (start(config, FeatureVersion::LATEST, 100_000), 1);
+    let (mut cluster, mut count) = (start(config, 100_000), 1);
     cluster.restart(C);
     // Each step delivers one message per link, and the snapshot has 49 pieces.
     let mut steps_while_installing = 0;
@@ -152,7 +149,7 @@ fn orders_that_arrive_between_the_pieces_of_a_snapshot_follow_it() {
 
 #[test]
 fn a_replica_without_the_state_says_so_and_cannot_resume_before_a_load() {
-    let mut cluster = start(short_log(64), FeatureVersion::LATEST, 0);
+    let mut cluster = start(short_log(64), 0);
     IS_BROKEN.set(true);
     rejoin(&mut cluster, C);
     let lacking = |cluster: &Cluster| [A, B, C].map(|node| cluster.engine(node).instance_without_state());
@@ -177,7 +174,7 @@ fn a_replica_without_the_state_says_so_and_cannot_resume_before_a_load() {
 
 #[test]
 fn a_resumption_copies_the_state_to_a_replica_that_lacks_it() {
-    let mut cluster = start(short_log(64), FeatureVersion::LATEST, 0);
+    let mut cluster = start(short_log(64), 0);
     IS_BROKEN.set(true);
     rejoin(&mut cluster, C);
     cluster.run_chores(ALL, 3, |_| {});
@@ -224,7 +221,7 @@ fn set_key(cluster: &mut Cluster) {
 
 #[test]
 fn a_failed_snapshot_does_not_replace_the_last_checkpoint() {
-    let mut cluster = start(short_log(64), FeatureVersion::LATEST, 0);
+    let mut cluster = start(short_log(64), 0);
     let mut wal = Wal::with_short_files(&mut cluster);
     assert!(wal.record(&mut cluster, |cluster| drop(order(cluster))) > 0);
     IS_BROKEN.set(true);
@@ -237,7 +234,7 @@ fn a_failed_snapshot_does_not_replace_the_last_checkpoint() {
 #[test]
 fn checkpoints_go_on_once_the_instance_has_been_resumed_and_has_changed() {
     for is_first in [false, true] {
-        let mut cluster = start(short_log(64), FeatureVersion::LATEST, 0);
+        let mut cluster = start(short_log(64), 0);
         let mut wal = Wal::with_short_files(&mut cluster);
         IS_BROKEN.set(is_first);
         wal.record(&mut cluster, set_key);
@@ -257,7 +254,7 @@ fn checkpoints_go_on_once_the_instance_has_been_resumed_and_has_changed() {
 
 #[test]
 fn a_log_that_lacks_an_instance_has_everything_else_and_its_stop_fails() {
-    let mut cluster = start(short_log(64), FeatureVersion::LATEST, 0);
+    let mut cluster = start(short_log(64), 0);
     IS_BROKEN.set(true);
     let error = Wal::with_short_files(&mut cluster).restart(&mut cluster).unwrap();
     assert_eq!(error, "the saved data lacks the state of instance \"{k}\" (snapshot panicked: as asked)");

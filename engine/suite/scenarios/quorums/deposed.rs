@@ -6,7 +6,7 @@ use quorate_engine::message::Message;
 use quorate_engine::quorum::ReadQuorum;
 use quorate_engine::testing::cluster::Cluster;
 
-use crate::support::{Calls, G, assert_starts, config, start};
+use crate::support::{Calls, G, assert_starts, config, fixed_lease, start};
 
 const OLD: NodeId = NodeId(1);
 
@@ -25,7 +25,7 @@ fn depose(cluster: &mut Cluster, successor: NodeId, others: &[NodeId]) {
 #[test]
 pub(crate) fn a_slow_clock_and_replayed_acks_confirm_nothing() {
     let [two, three] = [2, 3].map(NodeId);
-    let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config());
+    let mut cluster = Cluster::start(3, 1, 3, 2, fixed_lease());
     cluster.run_for(1);
     cluster.set(b"k", b"old");
     cluster.end_turn(OLD);

@@ -2,11 +2,9 @@
 
 use quorate_engine::Level;
 use quorate_engine::config::Config;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{EntryId, GroupId, LogIndex, Slot};
 use quorate_engine::machine::automaton::{Chart, MachineVerb, Occurrence, Rule};
 use quorate_engine::machine::command::{Command, Flags, Op};
-use quorate_engine::machine::custom::Machines;
 use quorate_engine::machine::watches::{WatchList, registered_at, request};
 use quorate_engine::output::Refusal;
 use quorate_engine::testing::cluster::{Cluster, End};
@@ -20,7 +18,7 @@ fn watch<const N: usize>(cluster: &mut Cluster) -> [EntryId; N] {
     let tokens = [(); N].map(|()| cluster.submit(request([X]).command()));
     cluster.settle();
     tokens.map(|token| match cluster.end(token) {
-        Some(End::Done(_, answer)) => registered_at(answer).expect("the cluster has the latest version"),
+        Some(End::Done(_, answer)) => registered_at(answer).expect("a registration"),
         other => panic!("{other:?}"),
     })
 }
@@ -58,27 +56,24 @@ fn churn(cluster: &mut Cluster) {
 }
 
 #[test]
-fn an_acknowledgement_keeps_a_watch_from_feature_version_6() {
-    for (version, expected) in [(FeatureVersion::V5, "nil"), (FeatureVersion::V6, "[1]")] {
-        let mut cluster = Cluster::start_at_version(config(), Machines::default(), version);
+fn an_acknowledgement_keeps_a_watch() {
+    let mut cluster = warm(config());
+    for line in ["xadd {t}x 1-1 f v", "xgroup|create {t}x g 0", "xreadgroup group g ann streams {t}x >"] {
+        cluster.submit(command(line).command());
         cluster.run_for(5);
-        for line in ["xadd {t}x 1-1 f v", "xgroup|create {t}x g 0", "xreadgroup group g ann streams {t}x >"] {
-            cluster.submit(command(line).command());
-            cluster.run_for(5);
-        }
-        let watchers = watch::<2>(&mut cluster);
-        cluster.submit(command("xack {t}x g 1-1").command());
-        // The first transaction finds the write in flight, and the second is decided by another replica.
-        for seen in watchers {
-            let transaction = cluster.submit(guarded(seen).command());
-            cluster.run_for(5);
-            assert_eq!(cluster.told(transaction), expected, "version {version}");
-            cluster.execute(Command::new(Op::GetDelete, Y));
-            cluster.take_over(G, B);
-            cluster.run_for(300);
-        }
-        cluster.check();
     }
+    let watchers = watch::<2>(&mut cluster);
+    cluster.submit(command("xack {t}x g 1-1").command());
+    // The first transaction finds the write in flight, and the second is decided by another replica.
+    for seen in watchers {
+        let transaction = cluster.submit(guarded(seen).command());
+        cluster.run_for(5);
+        assert_eq!(cluster.told(transaction), "[1]");
+        cluster.execute(Command::new(Op::GetDelete, Y));
+        cluster.take_over(G, B);
+        cluster.run_for(300);
+    }
+    cluster.check();
 }
 
 #[test]

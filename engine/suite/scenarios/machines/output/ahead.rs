@@ -10,8 +10,8 @@ use super::*;
 use crate::support::{Calls, fencing_token, lease, ns};
 
 /// Returns a cluster whose stream has event 1, and whose leader has a read lease.
-fn with_one_event(version: FeatureVersion) -> Cluster {
-    let mut cluster = start_with(config(), version);
+fn with_one_event() -> Cluster {
+    let mut cluster = start();
     call(&mut cluster, "1");
     assert_eq!(run(&mut cluster, LEN), "1");
     cluster
@@ -57,7 +57,7 @@ fn sibling_input(cluster: &mut Cluster, input: &str) -> Token {
 
 #[test]
 fn a_blocked_xread_gets_an_event_in_the_round_of_its_call() {
-    let mut cluster = with_one_event(FeatureVersion::LATEST);
+    let mut cluster = with_one_event();
     let first = cluster.status(A, G).last.0;
     for id in 1..=3 {
         let blocked = block(&mut cluster, &format!("xread STREAMS {{k}}:out {id}-0"));
@@ -79,7 +79,7 @@ fn a_blocked_xread_gets_an_event_in_the_round_of_its_call() {
 #[test]
 fn many_readers_get_an_event_in_short_turns() {
     const READER_COUNT: usize = 200;
-    let mut cluster = with_one_event(FeatureVersion::LATEST);
+    let mut cluster = with_one_event();
     let first = cluster.status(A, G).last.0;
     // Each id is a topic of its own.
     let reads: Vec<Token> =
@@ -101,7 +101,7 @@ fn many_readers_get_an_event_in_short_turns() {
 
 #[test]
 fn a_native_reader_gets_each_event_in_the_round_of_its_call() {
-    let mut cluster = with_one_event(FeatureVersion::LATEST);
+    let mut cluster = with_one_event();
     let mut mark = first_mark(&mut cluster);
     for id in 1..=6 {
         let blocked = follow(&mut cluster, &format!("{id}-0"), &mark);
@@ -119,7 +119,7 @@ fn a_native_reader_gets_each_event_in_the_round_of_its_call() {
 
 #[test]
 fn an_answer_is_the_same_before_and_after_the_emit_entry() {
-    let mut cluster = with_one_event(FeatureVersion::LATEST);
+    let mut cluster = with_one_event();
     call(&mut cluster, "4");
     let last = cluster.status(A, G).last;
     let answers = |cluster: &mut Cluster| {
@@ -137,7 +137,7 @@ fn an_answer_is_the_same_before_and_after_the_emit_entry() {
 
 #[test]
 fn an_event_keeps_its_id_through_a_failover_though_another_instance_shares_the_stream() {
-    let mut cluster = with_one_event(FeatureVersion::LATEST);
+    let mut cluster = with_one_event();
     let mark = first_mark(&mut cluster);
     let blocked = follow(&mut cluster, "1-0", &mark);
     call(&mut cluster, "1");
@@ -156,21 +156,15 @@ fn an_event_keeps_its_id_through_a_failover_though_another_instance_shares_the_s
 #[test]
 fn a_blocked_reader_has_the_events_emitted_at_once_if_their_ids_are_uncertain() {
     type Setup = fn(&mut Cluster);
-    let cases: [(FeatureVersion, Setup, &str, &str); 5] = [
-        (FeatureVersion::V5, |_| {}, "xread STREAMS {k}:out 1-0", "1"),
-        (FeatureVersion::LATEST, |it| _ = sibling_input(it, "1"), "xread STREAMS {k}:out 2-0", "1"),
-        (FeatureVersion::LATEST, |it| _ = run(it, "xadd {k}:out 50-3 f v"), "xread STREAMS {k}:out 50-3", "1"),
+    let cases: [(Setup, &str, &str); 4] = [
+        (|it| _ = sibling_input(it, "1"), "xread STREAMS {k}:out 2-0", "1"),
+        (|it| _ = run(it, "xadd {k}:out 50-3 f v"), "xread STREAMS {k}:out 50-3", "1"),
         // The stream keeps 100.
-        (FeatureVersion::LATEST, |_| {}, "xread STREAMS {k}:out 1-0", "101"),
-        (
-            FeatureVersion::LATEST,
-            |it| _ = run(it, "xgroup|create {k}:out g $"),
-            "xreadgroup GROUP g c STREAMS {k}:out >",
-            "1",
-        ),
+        (|_| {}, "xread STREAMS {k}:out 1-0", "101"),
+        (|it| _ = run(it, "xgroup|create {k}:out g $"), "xreadgroup GROUP g c STREAMS {k}:out >", "1"),
     ];
-    for (version, setup, line, count) in cases {
-        let mut cluster = with_one_event(version);
+    for (setup, line, count) in cases {
+        let mut cluster = with_one_event();
         setup(&mut cluster);
         cluster.run_for(3);
         let blocked = block(&mut cluster, line);
@@ -187,7 +181,7 @@ fn a_blocked_reader_has_the_events_emitted_at_once_if_their_ids_are_uncertain() 
 
 /// A query fires the timer, which is applied while the write is in flight.
 fn assert_no_read_ahead_of_write(level: Level) -> Cluster {
-    let mut cluster = with_one_event(FeatureVersion::LATEST);
+    let mut cluster = with_one_event();
     let mark = first_mark(&mut cluster);
     let blocked = follow(&mut cluster, "1-0", &mark);
     call(&mut cluster, "later");
@@ -215,7 +209,7 @@ fn an_event_is_not_read_ahead_of_a_proposal_in_flight() {
 /// A leader that has yet to apply the staged write would log its release before the emit entry.
 #[test]
 fn an_event_is_not_read_ahead_while_a_write_is_staged() {
-    let mut cluster = with_one_event(FeatureVersion::LATEST);
+    let mut cluster = with_one_event();
     let stage = Command { value: b"holder", number: ns(60_000), ..lease(LeaseVerb::Stage, b"k") };
     let token = fencing_token(&cluster.call(stage)).expect("the lease is free");
     assert_eq!(cluster.call_fenced(token, command("xadd {k}:out 50-3 f v").command()), "QUEUED");
@@ -231,7 +225,7 @@ fn an_event_is_not_read_ahead_while_a_write_is_staged() {
 
 #[test]
 fn an_instance_that_is_new_to_the_stream_takes_no_id_that_was_read() {
-    let mut cluster = with_one_event(FeatureVersion::LATEST);
+    let mut cluster = with_one_event();
     let mark = first_mark(&mut cluster);
     let first = follow(&mut cluster, "1-0", &mark);
     call(&mut cluster, "1");
@@ -249,7 +243,7 @@ fn query_with_position(cluster: &mut Cluster) -> Token {
 #[test]
 fn a_query_has_the_position_of_its_last_event_even_if_another_write_goes_before_that() {
     for (rival, position) in [(None, "3-0"), (Some("xadd {k}:out 50-0 a b"), "52-0")] {
-        let mut cluster = with_one_event(FeatureVersion::LATEST);
+        let mut cluster = with_one_event();
         rival.map(|line| send(&mut cluster, line, LogIndex(0)));
         let order = input(&mut cluster, "2");
         cluster.end_turn(A);
