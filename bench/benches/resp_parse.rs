@@ -62,7 +62,7 @@ fn look_up(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("resp_table");
     for name in ["GET", "set", "HINCRBYFLOAT", "nosuchcommand"] {
         group.bench_function(format!("find/{name}"), |bencher| {
-            bencher.iter(|| table::find(black_box(name.as_bytes())).map(|spec| spec.id));
+            bencher.iter(|| table::find(black_box(name.as_bytes())).map(|row| row.index));
         });
     }
     let request = set_request(64);
@@ -70,7 +70,7 @@ fn look_up(criterion: &mut Criterion) {
     parse_all(&mut parser, &request);
     let args = parser.args(&request);
     group.bench_function("resolve/SET", |bencher| {
-        bencher.iter(|| table::resolve(black_box(args)).map(|spec| spec.id).is_ok());
+        bencher.iter(|| table::resolve(black_box(args)).map(|row| row.index).is_ok());
     });
     group.finish();
 }

@@ -10,12 +10,13 @@
 //! 3. A reply is missing only where none is expected.
 
 use quorate::families;
+use quorate::resp::catalog::BASE;
 use quorate::resp::plan::{Context, Part, Parts, Plan};
 use quorate::resp::render::write_many;
 use quorate::resp::session::{
-    AclLogEntry, ClientRecord, ConfigError, Password, Pause, RoleReport, ServerView, Settings,
+    AclLogEntry, AclLogRecord, ClientRecord, ConfigError, Password, Pause, RoleReport, ServerView, Settings,
 };
-use quorate::resp::table::{Argument, ArgumentKind, CommandId, CommandSpec};
+use quorate::resp::table::{Argument, ArgumentKind, CommandRow};
 use quorate::resp::{Encoder, Limits, Outcome, Parsed, Parser, Protocol, Session, Trust};
 use quorate_engine::config::{Config, Placement};
 use quorate_engine::engine::{Engine, Input};
@@ -41,7 +42,7 @@ pub fn check(data: &[u8]) {
     let mut script = Script::new(data);
     let choice = script.byte();
     let mut node = Node::new(choice);
-    let mut specs: Vec<&CommandSpec> = CommandId::ALL.iter().map(|id| id.spec()).collect();
+    let mut specs: Vec<&CommandRow> = BASE.all().collect();
     if choice & 4 != 0 {
         specs = families::specs().collect();
     }
@@ -124,9 +125,9 @@ impl Node {
         let protocol = self.session.protocol();
         let is_answered = match outcome {
             Outcome::Answered | Outcome::Reset | Outcome::Close => !reply.is_empty(),
-            Outcome::Forward { spec, is_reply_wanted, .. } => {
+            Outcome::Forward { row, is_reply_wanted, .. } => {
                 assert!(reply.is_empty(), "answered and forwarded: {}", reply.escape_ascii());
-                self.forward(spec, args, &mut Encoder::new(&mut reply, protocol)) && is_reply_wanted
+                self.forward(row, args, &mut Encoder::new(&mut reply, protocol)) && is_reply_wanted
             }
         };
         if is_answered {
@@ -139,13 +140,13 @@ impl Node {
     /// Executes a data command; returns whether it is one.
     fn forward(
         &mut self,
-        spec: &'static CommandSpec,
+        row: &'static CommandRow,
         args: quorate::resp::Args<'_>,
         out: &mut Encoder<'_, Vec<u8>>,
     ) -> bool {
         let context = Context { map: self.map, wall_now_ns: self.wall_now_ns(), random: self.requests };
         let mut parts = std::mem::take(&mut self.parts);
-        match families::plan(spec, args, &context, &mut parts) {
+        match row.plan(args, &context, &mut parts) {
             Ok(Plan::Elsewhere) => {
                 self.parts = parts;
                 return false;
@@ -288,7 +289,7 @@ fn check_reply(reply: &[u8], protocol: Protocol) {
 }
 
 /// Returns a command and arguments, mostly those that it takes.
-fn request<'a>(script: &mut Script<'a>, specs: &[&'static CommandSpec]) -> Vec<&'a [u8]> {
+fn request<'a>(script: &mut Script<'a>, specs: &[&'static CommandRow]) -> Vec<&'a [u8]> {
     let spec = specs[script.below(specs.len())];
     let mut args: Vec<&[u8]> = spec.name.split('|').map(str::as_bytes).collect();
     for argument in spec.arguments {
@@ -392,7 +393,7 @@ impl ServerView for Server {
     }
     fn reset_statistics(&mut self) {}
     fn record_denial(&mut self, _: AclLogEntry) {}
-    fn denials(&self, count: usize) -> Vec<AclLogEntry> {
+    fn denials(&self, count: usize) -> Vec<AclLogRecord> {
         let entry = AclLogEntry {
             reason: "auth",
             object: "AUTH",
@@ -400,7 +401,7 @@ impl ServerView for Server {
             at_us: self.now_us,
             client: String::new(),
         };
-        vec![entry; count.min(2)]
+        vec![AclLogRecord::new(entry); count.min(2)]
     }
     fn forget_denials(&mut self) {}
 }

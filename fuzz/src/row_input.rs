@@ -41,7 +41,7 @@ pub fn check(data: &[u8]) {
         [None, None, Some(DateOrder::DayFirst), Some(DateOrder::MonthFirst)][usize::from(choice >> 2 & 3)];
     let label = ["", "raw", "windows-1252", "utf-16le"][usize::from(choice >> 4 & 3)];
     dialect.encoding = Encoding::for_label(label).unwrap_or_default();
-    let open = || Reader::from_read_with("input", Box::new(Cursor::new(body.to_vec())), &options, &dialect).ok();
+    let open = || Reader::from_read("input", Box::new(Cursor::new(body.to_vec())), &options, &dialect).ok();
     if let (Some(reader), Some(twin)) = (open(), open()) {
         check_rows(reader, twin);
     }

@@ -76,5 +76,5 @@ mod replay_page {}
 /// The command families, for the fuzz targets. Not a stable API.
 #[doc(hidden)]
 pub mod families {
-    pub use quorate_server::cpu::commands::{plan, run_script, session, specs};
+    pub use quorate_server::cpu::commands::{run_script, session, specs};
 }

@@ -3,7 +3,8 @@
 use std::sync::LazyLock;
 
 use quorate::families;
-use quorate::resp::table::{Argument, ArgumentKind, CommandId, CommandSpec};
+use quorate::resp::catalog::BASE;
+use quorate::resp::table::{Argument, ArgumentKind, CommandRow};
 use quorate_engine::machine::collections;
 use quorate_engine::machine::extension::Encoded;
 
@@ -134,8 +135,8 @@ impl Words<'_, '_> {
 }
 
 /// In the order of the engine's table, which only grows, so that kept inputs keep their meaning.
-static SPECS: LazyLock<Vec<&CommandSpec>> = LazyLock::new(|| {
-    let all = || CommandId::ALL.iter().map(|id| id.spec()).chain(families::specs());
+static SPECS: LazyLock<Vec<&CommandRow>> = LazyLock::new(|| {
+    let all = || BASE.all().chain(families::specs());
     collections::names().map(|name| all().find(|spec| spec.name == name).expect("a node serves it")).collect()
 });
 

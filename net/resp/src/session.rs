@@ -77,7 +77,7 @@ pub enum Outcome {
     /// The caller must execute the command.
     Forward {
         /// The command; its number of arguments is legal.
-        spec: &'static CommandRow,
+        row: &'static CommandRow,
         /// Whether the client wants the reply.
         is_reply_wanted: bool,
         /// Whether the keys that it reads must be tracked for invalidation.
@@ -198,7 +198,7 @@ impl Session {
             return Outcome::Answered;
         }
         let is_tracked = self.record.tracking.as_ref().is_some_and(Tracking::keeps_reads);
-        let forward = Outcome::Forward { spec: row, is_reply_wanted, is_tracked };
+        let forward = Outcome::Forward { row, is_reply_wanted, is_tracked };
         if self.is_queueing && !matches!(row.name, "quit" | "reset") {
             return forward;
         }

@@ -107,34 +107,6 @@ pub const fn public(name: &str) -> CommandRow {
     panic!("the table has no command of this name")
 }
 
-/// The name under which the fuzz targets know a row.
-pub type CommandSpec = CommandRow;
-
-/// A row, as the fuzz targets list it.
-#[derive(Debug)]
-pub struct CommandId(&'static CommandRow);
-
-/// The type of [`CommandId::ALL`].
-#[derive(Debug)]
-pub struct AllIds;
-
-impl AllIds {
-    /// Iterates over the rows of the table.
-    pub fn iter(&self) -> impl Iterator<Item = CommandId> + use<> {
-        BASE.all().map(CommandId)
-    }
-}
-
-impl CommandId {
-    /// Every row of the table.
-    pub const ALL: AllIds = AllIds;
-
-    /// Returns the row.
-    pub fn spec(self) -> &'static CommandRow {
-        self.0
-    }
-}
-
 /// Why a request is not executed.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]

@@ -119,7 +119,7 @@ pub struct Options {
 /// let text = "id,bid,ask\n7,10.5,10.6\n";
 /// let writes = vec![WriteText { key: "tick:{id}".into(), value: Some("{bid}/{ask}".into()) }];
 /// let options = Options { writes, ..Options::default() };
-/// let mut reader = Reader::from_read_with("ticks.csv", Box::new(text.as_bytes()), &options, &Dialect::default())?;
+/// let mut reader = Reader::from_read("ticks.csv", Box::new(text.as_bytes()), &options, &Dialect::default())?;
 /// let mut row = Row::default();
 /// assert!(reader.read(&mut row)?);
 /// assert_eq!(row.writes()[0].key, b"tick:7");
@@ -154,7 +154,7 @@ impl Reader {
     ///
     /// # Errors
     /// As [`Reader::open`].
-    pub fn from_read_with(
+    pub fn from_read(
         name: &str,
         input: Box<dyn Read + Send>,
         options: &Options,

@@ -22,7 +22,7 @@ fn open(path: &std::path::Path, options: &Options) -> Result<Reader, FeedError> 
 /// Reads `text` as the file `name` and writes each row as `time key=value …` and each error as it is.
 fn read(name: &str, text: impl AsRef<[u8]>, options: &Options) -> Vec<String> {
     let input = std::io::Cursor::new(text.as_ref().to_vec());
-    let reader = match Reader::from_read_with(name, Box::new(input), options, &Dialect::default()) {
+    let reader = match Reader::from_read(name, Box::new(input), options, &Dialect::default()) {
         Ok(reader) => reader,
         Err(error) => return vec![error.to_string()],
     };

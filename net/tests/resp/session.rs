@@ -183,7 +183,7 @@ fn data_commands_are_forwarded() {
         ("WAIT 1 0", "wait"),
     ] {
         match connection.outcome(line) {
-            Outcome::Forward { spec, is_reply_wanted: true, is_tracked: false } => assert_eq!(spec.name, name),
+            Outcome::Forward { row, is_reply_wanted: true, is_tracked: false } => assert_eq!(row.name, name),
             other => panic!("{line}: {other:?}"),
         }
     }
@@ -508,8 +508,8 @@ fn a_forwarded_request_allocates_nothing() {
         out.clear();
         while let Parsed::Complete { consumed } = parser.parse(rest, session.trust()) {
             let args = parser.args(rest);
-            if let Outcome::Forward { spec, .. } = session.dispatch(args, &mut server, &mut out) {
-                assert_eq!(spec.keys(args).count(), 1);
+            if let Outcome::Forward { row, .. } = session.dispatch(args, &mut server, &mut out) {
+                assert_eq!(row.keys(args).count(), 1);
                 let mut reply = Encoder::new(&mut out, session.protocol());
                 reply.ok();
                 reply.bulk(b"value");

@@ -4,7 +4,7 @@ pub(crate) mod allocations;
 
 use quorate::resp::catalog::BASE;
 use quorate::resp::session::{
-    AclLogEntry, ClientRecord, ConfigError, Password, Pause, RoleReport, Settings, Subscriptions,
+    AclLogEntry, AclLogRecord, ClientRecord, ConfigError, Password, Pause, RoleReport, Settings, Subscriptions,
 };
 use quorate::resp::{Limits, Outcome, Parsed, Parser, ServerView, Session};
 
@@ -111,8 +111,9 @@ impl ServerView for FakeServer {
         self.denials.insert(0, entry);
     }
 
-    fn denials(&self, count: usize) -> Vec<AclLogEntry> {
-        self.denials.iter().take(count).cloned().collect()
+    fn denials(&self, count: usize) -> Vec<AclLogRecord> {
+        let numbered = (0..self.denials.len() as u64).rev().zip(&self.denials);
+        numbered.take(count).map(|(id, entry)| AclLogRecord { id, ..AclLogRecord::new(entry.clone()) }).collect()
     }
 
     fn forget_denials(&mut self) {

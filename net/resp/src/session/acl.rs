@@ -152,7 +152,7 @@ pub(crate) fn log(Call { args, view, out, .. }: Call<'_, '_>) {
         },
     };
     let now_us = view.now_us();
-    let entries = view.acl_log(count);
+    let entries = view.denials(count);
     out.array(entries.len());
     entries.iter().for_each(|entry| write_entry(entry, now_us, out));
 }

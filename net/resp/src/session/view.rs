@@ -100,14 +100,7 @@ pub trait ServerView {
     fn record_denial(&mut self, entry: AclLogEntry);
 
     /// Returns up to `count` denials, newest first.
-    fn denials(&self, count: usize) -> Vec<AclLogEntry>;
-
-    /// As [`ServerView::denials`], with all that `ACL LOG` shows.
-    fn acl_log(&self, count: usize) -> Vec<AclLogRecord> {
-        let denials = self.denials(usize::MAX);
-        let ids = (0..denials.len() as u64).rev();
-        ids.zip(denials).take(count).map(|(id, entry)| AclLogRecord { id, ..AclLogRecord::new(entry) }).collect()
-    }
+    fn denials(&self, count: usize) -> Vec<AclLogRecord>;
 
     /// Clears the ACL log.
     fn forget_denials(&mut self);

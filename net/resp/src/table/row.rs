@@ -20,7 +20,6 @@ use crate::session::Answer;
 /// A request goes to `answer`, `planner` and `handler` in turn, until one of them takes it.
 #[derive(Clone, Copy)]
 pub struct CommandRow {
-    pub id: (),
     /// In lower case. That of a subcommand includes its container: `client|id`.
     pub name: &'static str,
     /// The number of arguments, with the name. If negative, at least that many.
@@ -151,7 +150,6 @@ impl CommandRow {
     /// Starts a row with what every row has; the functions below add the rest.
     pub const fn new(name: &'static str, arity: i16, group: Group) -> Self {
         Self {
-            id: (),
             name,
             arity,
             flags: Flags::NONE,

@@ -34,7 +34,6 @@ use quorate_engine::machine::command::Command;
 use quorate_engine::machine::extension::Extension;
 use quorate_resp::catalog::Catalog;
 pub use quorate_resp::plan;
-use quorate_resp::plan::{Parts, Plan, PlanError};
 use quorate_resp::session::{ClientRecord, ServerView};
 use quorate_resp::table::{Categories, CommandRow, Flags, Group};
 use quorate_resp::{Args, Session};
@@ -181,16 +180,6 @@ pub fn specs() -> impl Iterator<Item = &'static CommandRow> {
 #[must_use]
 pub fn session(record: ClientRecord, view: &dyn ServerView) -> Session {
     Session::new(record, view, &CATALOG)
-}
-
-/// Calls [`CommandRow::plan`].
-pub fn plan(
-    row: &'static CommandRow,
-    args: Args<'_>,
-    context: &plan::Context,
-    parts: &mut Parts,
-) -> Result<Plan, PlanError> {
-    row.plan(args, context, parts)
 }
 
 /// Adds the metrics of all families.

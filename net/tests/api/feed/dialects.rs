@@ -25,7 +25,7 @@ pub(super) fn read_with(bytes: impl AsRef<[u8]>, options: &Options, set: impl Fn
     let mut dialect = Dialect::default();
     set(&mut dialect);
     let input = Box::new(Trickle(Cursor::new(bytes.as_ref().to_vec())));
-    let mut reader = Reader::from_read_with("f", input, options, &dialect).expect("it has a header");
+    let mut reader = Reader::from_read("f", input, options, &dialect).expect("it has a header");
     let rows = reader.by_ref().map(|row| row.map_or_else(|error| error.to_string(), |row| shown(&row))).collect();
     [rows, reader.take_warnings()].concat()
 }

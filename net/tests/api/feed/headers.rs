@@ -61,7 +61,7 @@ fn named_columns_load_every_row() {
     let mut dialect = Dialect::default();
     dialect.columns = &["k", "v"];
     for (text, expected) in [("a,1,2\n", "2 names, but line 1 has 3 fields"), ("{\"k\":1}\n", "only to CSV")] {
-        let error = Reader::from_read_with("f", Box::new(text.as_bytes()), &options, &dialect).unwrap_err();
+        let error = Reader::from_read("f", Box::new(text.as_bytes()), &options, &dialect).unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
     }
 }

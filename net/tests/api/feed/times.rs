@@ -8,9 +8,8 @@ use super::mapped;
 /// Returns the time of each row in milliseconds, and the warnings.
 fn read(column: &str, times: &[&str]) -> (Vec<Option<i64>>, String) {
     let text = std::io::Cursor::new(format!("id;{column}\n1;{}\n", times.join("\n1;")));
-    let mut reader =
-        Reader::from_read_with("f", Box::new(text), &mapped("id", None, Some(column)), &Dialect::default())
-            .expect("it has a header");
+    let mut reader = Reader::from_read("f", Box::new(text), &mapped("id", None, Some(column)), &Dialect::default())
+        .expect("it has a header");
     (reader.by_ref().map(|row| Some(row.ok()?.time_ns? / 1_000_000)).collect(), reader.take_warnings().concat())
 }
 

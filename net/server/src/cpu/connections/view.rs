@@ -224,11 +224,7 @@ impl ServerView for SessionView<'_> {
         self.env.shared.denials.lock().record(AclLogRecord::new(entry));
     }
 
-    fn denials(&self, count: usize) -> Vec<AclLogEntry> {
-        self.acl_log(count).into_iter().map(|record| record.latest).collect()
-    }
-
-    fn acl_log(&self, count: usize) -> Vec<AclLogRecord> {
+    fn denials(&self, count: usize) -> Vec<AclLogRecord> {
         self.env.shared.denials.lock().newest(count)
     }
 

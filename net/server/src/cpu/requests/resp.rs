@@ -274,7 +274,7 @@ impl Handler<'_> {
         session.set_queueing(transaction.is_open());
         let view = &mut SessionView::new(env, peers).seen_from(*scope);
         let outcome = session.dispatch_resolved(resolved, args, view, &mut self.scratch.reply);
-        let Outcome::Forward { spec: row, is_reply_wanted, is_tracked } = outcome else {
+        let Outcome::Forward { row, is_reply_wanted, is_tracked } = outcome else {
             return self.follow_session(row, &outcome);
         };
         // A change of subscriptions is confirmed even if no reply is wanted, since their messages are.

@@ -12,7 +12,7 @@ use quorate_engine::versions::Versions;
 use quorate_resp::database::{Database, Prefixer};
 use quorate_resp::plan::{Context, Parts, Plan};
 use quorate_resp::session::{
-    AclLogEntry, ClientRecord, ConfigError, Password, Pause, RoleReport, ServerView, Settings,
+    AclLogEntry, AclLogRecord, ClientRecord, ConfigError, Password, Pause, RoleReport, ServerView, Settings,
 };
 use quorate_resp::{Args, Parsed, Parser, Trust};
 
@@ -298,7 +298,7 @@ impl ServerView for NoServer {
     fn change_settings(&mut self, _: Settings<'_>) -> Result<(), ConfigError> {
         Ok(())
     }
-    fn denials(&self, _: usize) -> Vec<AclLogEntry> {
+    fn denials(&self, _: usize) -> Vec<AclLogRecord> {
         Vec::new()
     }
     fn visit_clients(&self, _: &mut dyn FnMut(&ClientRecord)) {}
