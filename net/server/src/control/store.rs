@@ -45,7 +45,8 @@ use quorate_engine::control::core::{Entry, Era, EraStore, Image, Pledge};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use redb::{
-    Database, Durability, ReadableDatabase as _, ReadableTableMetadata as _, StorageError, Table, TableDefinition,
+    Database, Durability, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _, StorageError, Table,
+    TableDefinition,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -624,8 +625,6 @@ fn append(
     encoding: Encoding,
     entries: Vec<Entry>,
 ) -> Result<(), redb::Error> {
-    use redb::ReadableTable as _;
-
     let last = log.last()?.map(|(index, _)| index.value());
     let next = match last {
         Some(last) => last + 1,

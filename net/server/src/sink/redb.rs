@@ -74,7 +74,7 @@ impl Redb {
         let file = File::builder()
             .set_cache_size(CACHE_BYTES)
             .set_check_integrity_on_open(true)
-            .create_with_backend(FileBackend::new(file)?)?;
+            .create_with_backend(FileBackend::new(file))?;
         let transaction = file.begin_write()?;
         let format = transaction.open_table(ABOUT)?.get("format")?.map_or(1, |format| format.value());
         if format == FORMAT {
@@ -202,7 +202,7 @@ impl Redb {
         }
         let [start, end] = [slots.first, Slot(slots.last.0 + 1)].map(|slot| place(slot, b""));
         let keys = transaction.open_table(KEYS)?;
-        let rank = keys.range::<&[u8]>(&*start..&*end)?.try_fold(1, |count, row| row.map(|_| count + 1))?;
+        let rank = keys.range(&*start..&*end)?.try_fold(1, |count, row| row.map(|_| count + 1))?;
         Ok((0, LogIndex(0), LogIndex(rank)))
     }
 
@@ -215,7 +215,7 @@ impl Redb {
         let last = slots.last.0.checked_add(1).map(|behind| place(Slot(behind), b""));
         let last = last.map_or(Bound::Unbounded, Bound::Excluded);
         let range = (as_slice(&first), as_slice(&last));
-        let rows = keys.range::<&[u8]>(range)?.take(PAGE_ROWS_MAX).map(|entry| {
+        let rows = keys.range(range)?.take(PAGE_ROWS_MAX).map(|entry| {
             let (key, value) = entry?;
             let (slot, name) = key.value().split_first_chunk().ok_or_else(|| unreadable("a key"))?;
             let slot = Slot(u16::from_be_bytes(*slot));
@@ -307,12 +307,12 @@ fn delete_old(
 ) -> Result<(), redb::StorageError> {
     let first = place(slots.first, b"");
     let end = slots.last.0.checked_add(1).map_or(Bound::Unbounded, |behind| Bound::Excluded(place(Slot(behind), b"")));
-    keys.retain_in::<&[u8], _>((Bound::Included(&*first), as_slice(&end)), |place, value| stays(place, value))
+    keys.retain_in((Bound::Included(&*first), as_slice(&end)), |place, value| stays(place, value))
 }
 
 fn has_keys(keys: &Keys<'_>, slots: SlotRange) -> Result<bool, redb::StorageError> {
     let first = place(slots.first, b"");
-    let found = keys.range::<&[u8]>(&*first..)?.next().transpose()?;
+    let found = keys.range(&*first..)?.next().transpose()?;
     Ok(found.is_some_and(|(key, _)| key.value().get(..2).is_some_and(|slot| *slot <= slots.last.0.to_be_bytes()[..])))
 }
 

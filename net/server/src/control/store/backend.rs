@@ -44,7 +44,7 @@ impl Backend {
         if file.metadata()?.len() == 0 {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is empty").into());
         }
-        Ok(Self { file: FileBackend::new(file)?, fallback })
+        Ok(Self { file: FileBackend::new(file), fallback })
     }
 
     fn current(&self) -> &dyn StorageBackend {
@@ -54,7 +54,7 @@ impl Backend {
         }
     }
 
-    fn change(&self, change: impl Fn(&dyn StorageBackend) -> io::Result<()>) -> io::Result<()> {
+    fn change(&self, change: impl Fn(&dyn StorageBackend) -> Result<(), BackendError>) -> Result<(), BackendError> {
         match change(self.current()) {
             Err(error) if self.fallback.is_enabled.load(Ordering::Relaxed) && self.fallback.failure().is_none() => {
                 let memory = self.copy()?;
@@ -64,7 +64,7 @@ impl Backend {
         }
     }
 
-    fn copy(&self) -> io::Result<InMemoryBackend> {
+    fn copy(&self) -> Result<InMemoryBackend, BackendError> {
         let len = self.file.len()?;
         let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
         self.file.read(0, &mut bytes)?;
@@ -76,27 +76,27 @@ impl Backend {
 }
 
 impl StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.current().len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.current().read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.change(|storage| storage.set_len(len))
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.change(|storage| storage.sync_data())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.change(|storage| storage.write(offset, data))
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 
