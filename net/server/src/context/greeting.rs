@@ -13,12 +13,6 @@ use super::facts::Facts;
 use super::members::Members;
 use crate::io::transport::{ConnId, Outbox};
 
-// A control connection has one of these tags, or none, in place of a password. Earlier releases ignore that field there.
-const USES_POSTGRES: &[u8] = b"postgres";
-const LACKS_POSTGRES: &[u8] = b"no-postgres";
-/// Follows the tag, with the id of the dialled node, once the dialler's cluster has an identity.
-const DIALLED: u8 = b'@';
-
 /// What a listener is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ListenerKind {
@@ -30,6 +24,56 @@ pub(crate) enum ListenerKind {
     Peer,
     /// Control threads of other nodes.
     Control,
+}
+
+/// What the dialler of a control connection sends in place of a password: a word for `postgres`, and then `@` and `dialled`.
+#[derive(Clone, Copy, Debug)]
+struct Tags {
+    postgres: Postgres,
+    /// The node that it expects at this address.
+    dialled: Option<NodeId>,
+}
+
+/// Whether a node writes to PostgreSQL, or could.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Postgres {
+    Unused,
+    Used,
+    /// It was built without.
+    Missing,
+}
+
+impl Tags {
+    fn decode(hello: &Hello<'_>) -> Self {
+        let mut parts = hello.password.split(|byte| *byte == b'@');
+        let word = parts.next().unwrap_or_default();
+        let postgres = [Postgres::Used, Postgres::Missing].into_iter().find(|it| it.word().as_bytes() == word);
+        let dialled = parts.next().and_then(|digits| str::from_utf8(digits).ok()?.parse().ok()).map(NodeId);
+        Self { postgres: postgres.unwrap_or(Postgres::Unused), dialled }
+    }
+
+    fn encode(self) -> String {
+        let word = self.postgres.word();
+        self.dialled.map_or_else(|| word.to_owned(), |node| format!("{word}@{}", node.0))
+    }
+}
+
+impl Postgres {
+    fn of(facts: &Facts) -> Self {
+        match facts.settings.sink() {
+            _ if cfg!(quorate_no_postgres) => Self::Missing,
+            Some(sink) if sink.database.is_postgres() => Self::Used,
+            _ => Self::Unused,
+        }
+    }
+
+    fn word(self) -> &'static str {
+        match self {
+            Self::Unused => "",
+            Self::Used => "postgres",
+            Self::Missing => "no-postgres",
+        }
+    }
 }
 
 /// A handshake rejection: the code, the remote and local values, and a readable message.
@@ -66,19 +110,15 @@ pub(crate) fn write_control_hello(
     dialled: NodeId,
     out: &mut Vec<u8>,
 ) {
-    let (hello, mut tags) = (hello((facts, shared), Role::Control, replica, CpuId(0)), postgres_tag(facts).to_vec());
-    // Until then, the listener may be of a release that compares the whole field.
-    if hello.identity.is_some() {
-        tags.push(DIALLED);
-        tags.extend_from_slice(dialled.0.to_string().as_bytes());
-    }
-    Hello { password: &tags, ..hello }.encode(out);
+    let hello = hello((facts, shared), Role::Control, replica, CpuId(0));
+    // Until the cluster has an identity, the listener may be of a release that compares the whole field.
+    let tags = Tags { postgres: Postgres::of(facts), dialled: hello.identity.map(|_| dialled) }.encode();
+    Hello { password: tags.as_bytes(), ..hello }.encode(out);
 }
 
 /// Returns the node that the dialler of a control connection expects at this address, if it has named one.
 pub(crate) fn dialled_node(hello: &Hello<'_>) -> Option<NodeId> {
-    let digits = hello.password.split(|byte| *byte == DIALLED).nth(1)?;
-    str::from_utf8(digits).ok()?.parse().ok().map(NodeId)
+    Tags::decode(hello).dialled
 }
 
 /// Returns the reply to an accepted handshake.
@@ -193,20 +233,11 @@ fn identity_rejection(
     Some((code, [hello.identity, ours].map(ClusterIdentity::to_bits), text))
 }
 
-fn postgres_tag(facts: &Facts) -> &'static [u8] {
-    match facts.settings.sink() {
-        _ if cfg!(quorate_no_postgres) => LACKS_POSTGRES,
-        Some(sink) if sink.database.is_postgres() => USES_POSTGRES,
-        _ => b"",
-    }
-}
-
 /// Any member may become a leader, and one that lacks PostgreSQL would acknowledge writes without storing them.
 fn postgres_conflict(facts: &Facts, hello: &Hello<'_>) -> Option<String> {
-    let theirs = hello.password.split(|byte| *byte == DIALLED).next()?;
-    let (writer, lean) = match (postgres_tag(facts), theirs) {
-        (USES_POSTGRES, LACKS_POSTGRES) => (facts.node, hello.node),
-        (LACKS_POSTGRES, USES_POSTGRES) => (hello.node, facts.node),
+    let (writer, lean) = match (Postgres::of(facts), Tags::decode(hello).postgres) {
+        (Postgres::Used, Postgres::Missing) => (facts.node, hello.node),
+        (Postgres::Missing, Postgres::Used) => (hello.node, facts.node),
         _ => return None,
     };
     Some(format!(
