@@ -32,7 +32,7 @@ const FEW_STEPS: usize = 32;
 const STEPS_PER_GROUP: usize = 3;
 
 /// Groups are named by position.
-#[derive(Debug)]
+#[derive(Debug, Hash)]
 pub(super) struct Deferred {
     queue: VecDeque<(Instant, usize)>,
     is_queued: Vec<bool>,
@@ -71,12 +71,6 @@ impl Engine {
         let deferred = Deferred { queue: VecDeque::with_capacity(len), is_queued: vec![false; len] };
         self.deferred = (!self.has_many_groups()).then_some(deferred);
         self.slice_applying(FEW_STEPS);
-    }
-
-    /// Has each turn apply all that is committed, for a host that has no other work to interleave.
-    #[cfg(any(feature = "embed", feature = "testing"))]
-    pub(crate) fn apply_at_once(&mut self) {
-        (self.deferred, self.shared.applying) = Default::default();
     }
 
     /// Lets replicas apply in slices. A turn applies `few_steps` without the job.

@@ -7,6 +7,12 @@ use crate::group::output::{Outputs, Token};
 use crate::machine::command::Command;
 
 impl Engine {
+    /// Has each turn apply all that is committed. The cluster's threads have no other work to interleave, and its followers
+    /// send their acknowledgements before they end a turn.
+    pub(crate) fn apply_at_once(&mut self) {
+        (self.deferred, self.shared.applying) = Default::default();
+    }
+
     /// Appends a plain `SET` straight from the client's key and value, to be answered when it commits. It passes the
     /// same checks as an encoded request.
     ///

@@ -45,7 +45,7 @@ impl Engine {
             sweep_pause,
             prefetched: _,
             meter: _,
-            deferred: _,
+            deferred,
             may_be_stuck: _,
             needs_review: _,
             cache: _,
@@ -62,9 +62,9 @@ impl Engine {
             machine_versions: _,
             runs_chores: _,
             notices: _,
-            fanout: _,
+            fanout,
             scheduler: _,
-            applying: _,
+            applying,
             sweeps,
             garbage: _,
             memory: _,
@@ -93,7 +93,9 @@ impl Engine {
         } = shared;
         assert!(outputs.is_empty(), "outputs are taken before the next input");
         (me, waiting, used_bytes, reserved_bytes, connected, busy, links, pace, dirty, alarms).hash(hasher);
-        (sweeps, sweep_pause).hash(hasher);
+        (sweeps, sweep_pause, deferred, applying.behind_since()).hash(hasher);
+        applying.queued().for_each(|group| group.hash(hasher));
+        format!("{fanout:?}").hash(hasher);
         for group in groups {
             group.hash(hasher);
             group.visit_entries(pool, |entry| entry.raw().hash(hasher));

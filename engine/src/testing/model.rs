@@ -71,6 +71,7 @@ pub struct Model {
     cutover: Option<Cutover>,
     /// The node that has no link to the first leader.
     cut_node: Option<u16>,
+    has_new_connections: bool,
     tables: Mutex<Tables>,
 }
 
@@ -98,23 +99,20 @@ impl Model {
     #[must_use]
     pub fn with_cutover(bounds: Bounds, cutover: Option<Cutover>) -> Self {
         let tables = Tables {
-            processes: Processes::new(bounds.lease_ticks, core::slots().slots_of(GROUP)),
+            processes: Processes::new(&bounds, core::slots().slots_of(GROUP)),
             mails: Mails::new(),
             cores: core::Cores::new(cutover == Some(Cutover::Merge)),
             chains: Interned::new(),
             is_timed: bounds.ticks > 0,
             links: bounds.links,
         };
-        Self { bounds, cutover, cut_node: None, tables: Mutex::new(tables) }
+        Self { bounds, cutover, cut_node: None, has_new_connections: false, tables: Mutex::new(tables) }
     }
 
-    /// Has leaders ask only for the leases that their reads need, which end at the next tick. The followers begin with a new
-    /// connection to the leader.
-    #[doc(hidden)]
+    /// Has the followers begin with a new connection to the leader, which must not end the leases that they have granted.
     #[must_use]
-    pub fn with_adaptive_lease(self) -> Self {
-        self.tables().processes.adapt_leases();
-        self
+    pub fn with_new_connections(self) -> Self {
+        Self { has_new_connections: true, ..self }
     }
 
     /// Cuts the link between `node` and the first leader. As a candidate, that node then adopts a log while leases still run.
@@ -128,6 +126,9 @@ impl Model {
     #[must_use]
     pub fn start(&self) -> World {
         let mut world = self.tables().start(&self.bounds, self.cutover);
+        if self.has_new_connections {
+            self.tables().reconnect_followers(&mut world);
+        }
         if let Some(node) = self.cut_node {
             self.tables().cut_link(&mut world, node);
         }

@@ -7,14 +7,14 @@ use super::{Explored, find_fault, takeover};
 #[cfg(not(planted))]
 fn checked(name: &str, bounds: Bounds) -> Option<Fault> {
     let shown = format!("{bounds:?}");
-    find_fault(name, &shown, Explored(Model::new(bounds).with_adaptive_lease(), None))
+    find_fault(name, &shown, Explored(Model::new(bounds).with_new_connections(), None))
 }
 
 /// Node 3 cannot reach the first leader, so it sends appends while that leader's lease still runs. They ask for no lease, and a
 /// second takeover must still learn of the first leader's.
 pub(super) fn checked_with_cut_link(name: &str, bounds: Bounds) -> Option<Fault> {
     let shown = format!("{bounds:?}");
-    find_fault(name, &shown, Explored(Model::new(bounds).with_adaptive_lease().with_cut_link(3), None))
+    find_fault(name, &shown, Explored(Model::new(bounds).with_new_connections().with_cut_link(3), None))
 }
 
 /// A learner replaces the leader of a pair, in so many attempts. The tick ends a short lease, but would not end a full one.

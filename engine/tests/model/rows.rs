@@ -71,7 +71,11 @@ fn rows() -> Vec<Row> {
         ),
         lost("count-learner", rule::MEMBERS_COUNT, Bounds { nodes: 4, changes: vec![by(2)], ..wrote() }),
         stale("lease-no-wait", rule::WAIT_FOR_LEASES, Bounds { changes: vec![by(2)], ..leased() }),
-        stale("lease-drift", rule::WHOLE_GRANT, Bounds { lease_ticks: 2, changes: vec![by(2)], ..leased() }),
+        stale(
+            "lease-drift",
+            rule::WHOLE_GRANT,
+            Bounds { lease_ticks: 2, has_fixed_lease: true, changes: vec![by(2)], ..leased() },
+        ),
         stale("lease-sealed-leader-reads", rule::SEALED_IS_DEPOSED, Bounds { changes: vec![by(3)], ..leased() }),
         stale(
             "lease-wait-after",

@@ -95,7 +95,9 @@ mod extended {
         explore("two takeovers, no write", Bounds { order: Order::Any(2), writes: 0, ..by(&[2, 3]) });
         // Case `lease-sticky`. A leader's lease is part of its role and ends with it, so there is no rule to remove.
         explore("a deposed leader leads again", Bounds { ticks: 1, leased: true, ..by(&[2, 1]) });
-        explore("a lease of two ticks, a renewal", Bounds { renewals: 1, ticks: 2, lease_ticks: 2, ..by(&[2]) });
+        // An adaptive lease would end at the first tick.
+        let fixed = Bounds { has_fixed_lease: true, lease_ticks: 2, ..by(&[2]) };
+        explore("a lease of two ticks, a renewal", Bounds { renewals: 1, ticks: 2, ..fixed });
     }
 
     #[test]

@@ -34,6 +34,11 @@ pub struct Bounds {
     pub lease_ticks: u32,
     /// Whether read leases are initially valid, or expired.
     pub leased: bool,
+    /// Whether every lease is `lease_ticks` long. Otherwise leaders ask only for the leases that their reads need, which end at
+    /// the next tick.
+    pub has_fixed_lease: bool,
+    /// Whether leaders hold entries back, until the next tick, from the followers that a commit does not need.
+    pub has_lazy_followers: bool,
 }
 
 /// The operator's order pending when the model begins. No node has received it yet.
@@ -93,7 +98,7 @@ pub enum Change {
 }
 
 impl Default for Bounds {
-    /// Three members, a write quorum of two, and no actions.
+    /// Three members, a write quorum of two, a node's way of replicating, and no actions.
     fn default() -> Self {
         Self {
             nodes: 3,
@@ -111,6 +116,8 @@ impl Default for Bounds {
             ticks: 0,
             lease_ticks: 1,
             leased: false,
+            has_fixed_lease: false,
+            has_lazy_followers: true,
         }
     }
 }

@@ -4,7 +4,6 @@ use super::bounds::Change;
 use super::interned::{Interned, Recorder};
 use super::mail::{Mail, Mails};
 use super::process::{GROUP, key};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId, Slot};
 use crate::base::slots::SlotMap;
 use crate::config::{GroupConfig, Member};
@@ -120,10 +119,6 @@ impl Core {
     /// If the group is not formed.
     pub(super) fn active(&self) -> &GroupConfig {
         self.state.group(self.group).expect("the group is formed").active()
-    }
-
-    pub(super) fn version(&self) -> FeatureVersion {
-        self.state.upgrade_status().version
     }
 
     /// Whether the group cannot be led until a loss is accepted.

@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rapidhash::v3::rapidhash_v3;
 
+use super::bounds::Bounds;
 use super::interned::{Interned, Recorder};
 use super::mail::{Mail, Mails};
 use crate::base::feature::FeatureVersion;
@@ -64,7 +65,7 @@ pub(super) struct Process {
 pub(super) enum Act {
     /// A message arrives.
     Read(u32),
-    /// Time has passed.
+    /// A turn has no input: time has passed, or committed entries are left to apply.
     Wake,
     /// A client writes; each write has a number.
     Write(u8),
@@ -127,7 +128,8 @@ pub(super) struct Line {
 }
 
 impl Processes {
-    pub(super) fn new(lease_ticks: u32, slots: SlotRange) -> Self {
+    pub(super) fn new(bounds: &Bounds, slots: SlotRange) -> Self {
+        let default = Config::default();
         let config = Config {
             log_bytes: 64 << 8,
             segment_bytes: 1 << 8,
@@ -137,7 +139,7 @@ impl Processes {
             // Chunks are not rate-limited, or every snapshot sent would create distinct states.
             chunk_bytes: 1 << 10,
             copy_rate: 1 << 40,
-            read_lease: TICK * lease_ticks,
+            read_lease: TICK * bounds.lease_ticks,
             quorum_silence: Duration::from_secs(3_600),
             // Retransmission is not modelled, so these timers never fire.
             commit_notice: Duration::from_secs(1),
@@ -146,22 +148,12 @@ impl Processes {
             request_timeout: Duration::from_secs(60),
             scrub_keys: 0,
             timer_lists: 8,
-            // The fingerprint does not cover the ranking of lazy followers.
-            batch_interval: Duration::ZERO,
-            is_lease_adaptive: false,
-            ..Config::default()
+            batch_interval: if bounds.has_lazy_followers { default.batch_interval } else { Duration::ZERO },
+            is_lease_adaptive: !bounds.has_fixed_lease,
+            ..default
         };
         let settings = config.build().expect("valid settings");
         Self { settings, slots, key: key(slots), states: Interned::new(), steps: 0 }
-    }
-
-    /// Call before any process starts.
-    pub(super) fn adapt_leases(&mut self) {
-        self.settings = Config { is_lease_adaptive: true, ..(*self.settings).clone() }.build().expect("valid settings");
-    }
-
-    pub(super) fn is_lease_adaptive(&self) -> bool {
-        self.settings.is_lease_adaptive
     }
 
     pub(super) fn get(&self, state: u32) -> &Process {
@@ -251,8 +243,6 @@ impl Processes {
         let mut engine = Engine::new(self.settings.clone(), me, vec![GroupConfig::undecided(GROUP, self.slots)]);
         engine.advance_feature_version(FeatureVersion::LATEST);
         engine.set_containing(false);
-        // The fingerprint does not cover deferred applying.
-        engine.apply_at_once();
         engine
     }
 
@@ -275,6 +265,7 @@ impl Processes {
     fn act(&mut self, engine: &mut Engine, me: ReplicaId, mails: &mut Mails, act: Act, tick: u64, step: &mut Step) {
         self.steps += 1;
         let (now, group) = (at_tick(tick), self.group_in(engine));
+        engine.set_idle(act == Act::Wake);
         match act {
             Act::Read(mail) => {
                 let mail = mails.get(mail).clone();
@@ -362,7 +353,7 @@ impl View {
             epoch: status.epoch,
             promise: engine.promise(group),
             leads: !matches!(status.state, GroupState::Following { .. } | GroupState::Installing),
-            wake_at: engine.wake_at(),
+            wake_at: if engine.is_behind() { Some(START) } else { engine.wake_at() },
         }
     }
 

@@ -148,7 +148,7 @@ impl Tables {
             used: Used::default(),
             fault: None,
         };
-        let nonce = cutover.map_or(u64::MAX, |_| FeatureVersion::LATEST.nonce(u32::MAX.into()));
+        let nonce = FeatureVersion::LATEST.nonce(u32::MAX.into());
         for node in &nodes {
             self.say(&mut world, &Word::Register(*node, nonce));
         }
@@ -170,12 +170,6 @@ impl Tables {
         // A read that is parked renews the commit index of the others as well as the lease.
         self.act(&mut world, 1, Act::Get(LogIndex(0)));
         self.settle(&mut world, bounds);
-        if self.processes.is_lease_adaptive() {
-            for node in 2..=bounds.nodes {
-                self.act(&mut world, node, Act::Lose(runs[0]));
-                self.act(&mut world, node, Act::Connect(runs[0]));
-            }
-        }
         world.clocks.fill(first_tick(bounds));
         world.mail.clear();
         for news in self.cores.get(world.core).news.clone() {
@@ -188,6 +182,15 @@ impl Tables {
             None => {}
         }
         world
+    }
+
+    /// Has every other node lose its connection to node 1, and get a new one.
+    pub(super) fn reconnect_followers(&mut self, world: &mut World) {
+        let leader = self.processes.get(world.process(1)).me;
+        for node in 2..=world.node_count() {
+            self.act(world, node, Act::Lose(leader));
+            self.act(world, node, Act::Connect(leader));
+        }
     }
 
     /// Closes the connection between a node and node 1 for good.
@@ -378,7 +381,7 @@ impl Tables {
 
     fn restart(&mut self, world: &mut World, node: NodeId) {
         world.used.restarts += 1;
-        let nonce = self.cores.get(world.core).version().nonce(u64::from(world.used.restarts));
+        let nonce = FeatureVersion::LATEST.nonce(u64::from(world.used.restarts));
         self.say(world, &Word::Register(node, nonce));
         let run = self.cores.get(world.core).current(node);
         world.processes[usize::from(node.0) - 1] = self.processes.start(run);
