@@ -53,7 +53,7 @@ impl Replica {
         self.index += 1;
         let id = EntryId { epoch: Epoch(1), index: LogIndex(self.index) };
         self.state.apply(id, slot_of(command.key), self.time, command, &mut AnswerSink::discard());
-        self.state.forget_news();
+        self.state.clear_notifications();
     }
 
     /// Ends what is due, as a leader does.

@@ -1,7 +1,6 @@
 //! The engine's limits and defaults. A host fills in a [`Config`] and validates it into [`Settings`].
 
 mod lease;
-mod shims;
 mod timing;
 
 use core::time::Duration;
@@ -12,8 +11,6 @@ use crate::base::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
 use crate::base::slots::{SlotMap, SlotRange};
 use crate::base::time::{held_ns, nanos};
 use crate::machine::custom::Machines;
-use crate::machine::hosted::Maker;
-use crate::machine::state::Application;
 use crate::protocol::entry::{BODY_BYTES_MAX, LARGE_BODY_BYTES_MAX};
 use crate::util::cold::ColdSort;
 use crate::util::sync::pool::PoolSize;
@@ -112,14 +109,9 @@ pub struct Config {
     pub timer_tick: Duration,
     /// Lists of the timer wheel, 24 bytes each: a power of two. Timers further away than so many ticks are looked at more than once.
     pub timer_lists: usize,
-    /// Factory for the host's custom state machines; must be the same on all replicas. Without one, their inputs are
-    /// answered with an error.
-    #[deprecated(note = "use `embed::Builder::machine` or `Settings::with_machines`")]
-    pub machine: Option<Maker>,
 }
 
 impl Default for Config {
-    #[expect(deprecated, reason = "`machine` needs a default")]
     fn default() -> Self {
         Self {
             log_bytes: 64 << 20,
@@ -151,7 +143,6 @@ impl Default for Config {
             scrub_pass: Duration::from_millis(500),
             timer_tick: Duration::from_millis(1),
             timer_lists: 1 << 14,
-            machine: None,
         }
     }
 }
@@ -189,7 +180,6 @@ pub struct Settings {
     machines: Machines,
     configured: BaseTimeouts,
     round_trip: Duration,
-    is_resending: bool,
     short_lease: ShortLease,
 }
 
@@ -253,7 +243,6 @@ impl Config {
             short_lease: ShortLease::new(1, self.read_lease),
             config: self,
             machines: Machines::default(),
-            is_resending: true,
         })
     }
 }
@@ -271,9 +260,8 @@ impl Settings {
         &self.machines
     }
 
-    #[expect(deprecated, reason = "`machine` keeps working")]
-    pub(crate) fn application(&self) -> Application<'_> {
-        Application { maker: self.machine.as_ref(), machines: Some(&self.machines) }
+    pub(crate) fn application(&self) -> &Machines {
+        &self.machines
     }
 
     /// Fits the short lease to the number of groups that a CPU starts with.

@@ -47,7 +47,6 @@ mod requests;
 mod saving;
 mod scrub;
 mod serials;
-mod shims;
 mod versions;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -208,7 +207,6 @@ impl Engine {
             is_cutting_over: false,
         };
         engine.defer_applying();
-        engine.shared.memory.allow_overdraft();
         for position in 0..engine.groups.len() {
             engine.mark_dirty(position);
         }

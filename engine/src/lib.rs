@@ -23,7 +23,8 @@
 //! let (node, group, now) = (NodeId(1), GroupId(0), Instant(0));
 //! let placement = Placement::new(SlotMap::new(1).unwrap(), vec![node], 1, 1).unwrap();
 //! let replica = ReplicaId { node, incarnation: Incarnation(1) };
-//! let mut engine = Engine::new(Config::default().build().unwrap(), replica, vec![placement.group(group)]);
+//! let first = placement.group(group).with_incarnation(replica.incarnation);
+//! let mut engine = Engine::new(Config::default().build().unwrap(), replica, vec![first]);
 //! engine.end_turn(now).for_each(drop);
 //!
 //! let mut set = Vec::new();

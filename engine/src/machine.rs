@@ -18,7 +18,6 @@ pub mod database;
 pub mod descriptor;
 pub mod events;
 pub mod extension;
-pub mod hosted;
 pub(crate) mod idempotency;
 pub(crate) mod keys;
 pub(crate) mod leases;

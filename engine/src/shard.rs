@@ -36,7 +36,6 @@ mod resending;
 mod response;
 #[doc(hidden)]
 pub mod router;
-mod shims;
 pub mod sink;
 mod tracking;
 mod unwritable;
@@ -258,7 +257,7 @@ impl<O: Copy> Shard<O> {
     }
 
     /// Ends the requests that were in hand at the panics since the last call, and returns those. A host that
-    /// [contains panics](Engine::contain_panics) calls it after each turn.
+    /// [contains panics](Engine::take_panics) calls it after each turn.
     #[inline]
     pub fn handle_panics(&mut self, host: &mut impl Host<O>) -> Vec<ContainedPanic> {
         let panics = self.engine.take_panics();

@@ -16,7 +16,7 @@ use quorate_engine::ids::{EntryId, Epoch, LogIndex};
 use quorate_engine::machine::answer::typed::Tokens;
 use quorate_engine::machine::answer::{Answer, AnswerSink};
 use quorate_engine::machine::command::{Command, resolve_absolute};
-use quorate_engine::machine::snapshot::SnapshotCursor;
+use quorate_engine::machine::snapshot::SnapshotSender;
 use quorate_engine::machine::state::State;
 use quorate_engine::slots::{SlotRange, slot_of};
 use quorate_engine::time::LogTime;
@@ -100,10 +100,10 @@ impl Replicas {
     fn copy_state(&mut self, chunk_bytes: usize) {
         self.copy.iter().chain([&self.state]).for_each(State::check);
         let (mut copy, mut cursor, mut is_last) =
-            (State::uncovered(self.state.slots()), SnapshotCursor::start(), false);
+            (State::uncovered(self.state.slots()), SnapshotSender::start(), false);
         while !is_last {
             let mut chunk = Vec::new();
-            is_last = cursor.take(&self.state, chunk_bytes, &mut chunk).expect("nothing is damaged");
+            is_last = cursor.take(&mut self.state, chunk_bytes, &mut chunk).expect("nothing is damaged").is_last;
             copy.install(&chunk, is_last).expect("an intact chunk");
         }
         copy.check();
@@ -112,10 +112,10 @@ impl Replicas {
     }
 
     /// The last bytes of `data` choose the damage.
-    fn check_damaged_snapshot(&self, data: &[u8]) {
+    fn check_damaged_snapshot(&mut self, data: &[u8]) {
         let [.., high, low, mask] = *data else { return };
         let (mut copy, mut chunk) = (State::uncovered(self.state.slots()), Vec::new());
-        SnapshotCursor::start().take(&self.state, usize::MAX, &mut chunk).expect("nothing is damaged");
+        SnapshotSender::start().take(&mut self.state, usize::MAX, &mut chunk).expect("nothing is damaged");
         let Some(at) = usize::from(u16::from_be_bytes([high, low])).checked_rem(chunk.len()) else { return };
         chunk[at] ^= mask;
         if copy.install(&chunk, true).is_ok() {
@@ -130,7 +130,7 @@ fn execute(state: &mut State, index: u64, command: &Command<'_>) -> Vec<u8> {
     if command.op.is_write() {
         let id = EntryId { epoch: Epoch(1), index: LogIndex(index) };
         state.apply(id, slot_of(command.routing_key()), time, command, &mut AnswerSink::into(&mut answer));
-        state.forget_news();
+        state.clear_notifications();
     } else {
         state.read(time, command, &mut AnswerSink::into(&mut answer));
     }

@@ -42,7 +42,7 @@ pub fn check(data: &[u8]) {
                 shard.submit(&mut host, (), &Task::new(shard.table().group_of(slot), slot, &value));
             }
             2 | 3 => {
-                shard.receive_relayed(&mut host, OTHER, &routing(RELAY, bytes, &mut value));
+                shard.receive_relay(&mut host, OTHER, bytes);
             }
             4 => check_query(&shard, GroupId((choice >> 6).into()), bytes),
             5 => Request::of(&routing(FEED, bytes, &mut value)).iter().for_each(|it| read(&shard, it, &mut script)),
@@ -71,7 +71,6 @@ fn shard(host: &mut Peers) -> Shard<()> {
         let news = Arc::new(News { version: 1, active, pending: None, learners: Vec::new() });
         shard.update_route(host.now, group, GroupNews { news, missing: Arc::new([]), is_closing: false, map: None });
     }
-    shard.relay_changes();
     shard.follow_changes(true);
     shard.end_turn(host, false);
     assert!(shard.is_relaying(), "relay messages would be ignored");

@@ -25,7 +25,6 @@ use quorate_engine::ids::{GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slo
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::collections::timeout_of;
 use quorate_engine::machine::command::{Command, resolve_absolute};
-use quorate_engine::machine::extension::Extension;
 use quorate_engine::output::{Outcome as EngineOutcome, Output, Token};
 use quorate_engine::slots::{SlotMap, slot_of};
 use quorate_engine::time::Instant;
@@ -243,10 +242,7 @@ impl Node {
         self.turn(&mut note);
         self.blocked = blocked;
         ended.unwrap_or_else(|| {
-            assert!(
-                Command::decode(&command).is_ok_and(|command| Extension::of(&command).is_some()),
-                "one replica is a quorum"
-            );
+            assert!(Command::decode(&command).is_ok_and(|command| command.is_extension()), "one replica is a quorum");
             self.blocked.push(token);
             Err("BLOCKED the read waits".into())
         })

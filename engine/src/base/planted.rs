@@ -387,8 +387,6 @@ pub mod eviction {
 /// Bugs of collections, evaluated requests and blocking pops. The simulator or a scenario finds each (`tests/planted.rs`).
 #[doc(hidden)]
 pub mod collections {
-    /// A claim whose outcome is unknown is repeated with a new number.
-    pub const CLAIM_RENUMBERED: u32 = 1701;
     /// A claim that finds nothing leaves no receipt.
     pub const EMPTY_CLAIM_FORGOTTEN: u32 = 1702;
     /// An element is not returned when its client has left.
@@ -429,7 +427,6 @@ pub mod collections {
     pub const WRITTEN_BETWEEN_SLICES: u32 = 712;
     /// All of them.
     pub const ALL: &[u32] = &[
-        CLAIM_RENUMBERED,
         EMPTY_CLAIM_FORGOTTEN,
         NOT_GIVEN_BACK,
         GIVEN_BACK_TWICE,

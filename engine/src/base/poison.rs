@@ -1,4 +1,4 @@
-//! Makes requests panic, for tests of [containment](crate::engine::Engine::contain_panics). Without the `testing` feature it is empty.
+//! Makes requests panic, for tests of [containment](crate::engine::Engine::take_panics). Without the `testing` feature it is empty.
 //!
 //! Once enabled, a command whose key begins with one of these prefixes panics:
 //!

@@ -10,10 +10,6 @@ impl Engine {
         self.shared.outboxes.enable_relay(self.shared.settings.log_bytes);
     }
 
-    pub(crate) fn relays_messages(&self) -> bool {
-        self.shared.relays_messages()
-    }
-
     #[inline]
     pub(crate) fn outboxes_mut(&mut self) -> &mut Outboxes {
         &mut self.shared.outboxes

@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn a_reader_at_the_start_of_a_successor_is_reset_if_that_has_lost_its_inherited_keys() {
         let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
-        let mut cluster = Cluster::start_with_core(1, 1, 1, 1, config);
+        let mut cluster = Cluster::start(1, 1, 1, 1, config);
         cluster.run_for(5);
         cluster.split(GroupId(0), Slot(100));
         cluster.run_for(400);

@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn a_member_behind_a_cut_link_is_asked_last_but_before_a_loss_is_reported() {
         let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
-        let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config);
+        let mut cluster = Cluster::start(3, 1, 3, 2, config);
         cluster.run_for(5);
         let (own, group) = (NodeId(1), GroupId(0));
         let mut router = Router::<()>::new(own, SlotMap::new(1).unwrap(), Duration::from_secs(1), 1);

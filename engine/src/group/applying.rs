@@ -273,8 +273,8 @@ impl Group {
             return true;
         }
         self.apply_through(shared, self.replica.commit, allowance);
-        // A shard that resends holds later requests until these have ended, and a snapshot may take long.
-        if self.left.len() > 0 && shared.settings.is_resending() && self.installing().is_some() {
+        // A shard holds later requests until these have ended, and a snapshot may take long.
+        if self.left.len() > 0 && self.installing().is_some() {
             self.left.apply_committed(shared, &mut self.replica);
             self.left.end_all(shared);
         }

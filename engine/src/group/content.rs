@@ -10,7 +10,6 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::database::Database;
 use crate::machine::events::{EventCounts, Streams};
-use crate::machine::extension::Extension;
 use crate::machine::keys::kv::{Damage, Garbage};
 use crate::machine::state::State;
 use crate::protocol::entry::{Entry, EntryKind};
@@ -52,14 +51,13 @@ impl Group {
             return;
         }
         let command = Command::decode(entry.body()).expect("entries hold checked commands").executed();
-        let Some(extension) = Extension::of(&command).filter(|_| !command.is_leaf()) else {
+        if command.is_leaf() {
             visit(&command);
             return;
-        };
-        if extension.is_aborted() || extension.defers() {
+        } else if command.is_aborted() || command.defers() {
             return;
         }
-        for (position, nested) in extension.commands().enumerate() {
+        for (position, nested) in command.nested().enumerate() {
             if nested.op.is_write() && !self.replica.effects.is_idle_write(index, position) {
                 let mut wants_more = true;
                 nested.for_each_leaf(&mut |leaf| wants_more = wants_more && visit(leaf));

@@ -36,7 +36,6 @@ pub(crate) struct MemoryLimits {
     /// How many snapshots are being received. Stale replicas may be among the used bytes meanwhile.
     pub(crate) snapshot_count: usize,
     max: usize,
-    has_overdraft: bool,
     /// How many reports of this node in a row have had no room for the large entries.
     crowded_reports: u32,
     by_node: FlatMap<NodeId, NodeLimit>,
@@ -53,19 +52,7 @@ struct NodeLimit {
 impl MemoryLimits {
     pub(crate) fn new(max: usize) -> Self {
         let target = max - max / SPARE;
-        Self {
-            lowest: max,
-            target,
-            snapshot_count: 0,
-            max,
-            has_overdraft: false,
-            crowded_reports: 0,
-            by_node: FlatMap::new(),
-        }
-    }
-
-    pub(crate) fn allow_overdraft(&mut self) {
-        self.has_overdraft = true;
+        Self { lowest: max, target, snapshot_count: 0, max, crowded_reports: 0, by_node: FlatMap::new() }
     }
 
     /// Replaces the report of a node, which arrives when this CPU holds `used_bytes`.
@@ -163,9 +150,9 @@ impl Shared {
 
     /// Returns the limit for writes that [only drain](crate::machine::growth::only_drains) it.
     pub(super) fn draining_limit(&self, peers: &[Peer]) -> usize {
-        let MemoryLimits { max, has_overdraft, .. } = self.memory;
+        let max = self.memory.max;
         let overdraft = (max / OVERDRAFT).max(OVERDRAFT_BYTES_MIN);
-        if has_overdraft { max.saturating_add(overdraft) } else { self.memory_limit(peers) }
+        max.saturating_add(overdraft)
     }
 
     /// Returns the limit for requests that add data and only trim or delete, as a queue's producers do. They leave half of the

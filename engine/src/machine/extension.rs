@@ -163,44 +163,6 @@ fn push_command(list: &mut Vec<u8>, command: &Command<'_>) {
     command.encode_into(list);
 }
 
-/// A command that is an envelope.
-#[derive(Clone, Copy, Debug)]
-pub struct Extension<'a> {
-    command: Command<'a>,
-}
-
-impl<'a> Extension<'a> {
-    /// Opens the envelope; `None` for any other command.
-    #[inline]
-    #[must_use]
-    pub fn of(command: &Command<'a>) -> Option<Self> {
-        command.is_extension().then_some(Self { command: *command })
-    }
-
-    /// See [`Command::nested`].
-    pub fn commands(&self) -> impl Iterator<Item = Command<'a>> + use<'a> {
-        self.command.nested()
-    }
-
-    /// See [`Command::defers`].
-    #[must_use]
-    pub fn defers(&self) -> bool {
-        self.command.defers()
-    }
-
-    /// See [`Command::is_transaction`].
-    #[must_use]
-    pub fn is_transaction(&self) -> bool {
-        self.command.is_transaction()
-    }
-
-    /// See [`Command::is_aborted`].
-    #[must_use]
-    pub fn is_aborted(&self) -> bool {
-        self.command.is_aborted()
-    }
-}
-
 impl Command<'_> {
     /// Whether it is an envelope whose nested commands are stored for a later entry instead of being executed by this one.
     #[must_use]
@@ -274,7 +236,7 @@ pub(super) fn collection_marks(command: &Command<'_>) -> Option<i64> {
 }
 
 /// Gives the collection commands within an encoded command, carried or not, their marks.
-pub(crate) fn revise_collections(bytes: &mut [u8], _version: FeatureVersion) {
+pub(crate) fn revise_collections(bytes: &mut [u8]) {
     let Ok(command) = Command::decode(bytes) else { return };
     let start = command.encoded_len() - command.executed().encoded_len();
     edit_each(&mut bytes[start..], &mut |leaf| {
@@ -303,11 +265,7 @@ pub(super) fn with_optional_tokens(write: &Command<'_>, is_wanted: impl Fn(&Comm
 /// Returns the offset and the new bytes of the field that limits the reply to a write, carried or not; `None` if it takes no limit.
 /// The new bytes include the marks of its [`revision`].
 #[inline]
-pub(crate) fn reply_limit(
-    command: &Command<'_>,
-    _version: FeatureVersion,
-    bytes_max: usize,
-) -> Option<(Range<usize>, [u8; 8])> {
+pub(crate) fn reply_limit(command: &Command<'_>, bytes_max: usize) -> Option<(Range<usize>, [u8; 8])> {
     let executed = command.executed();
     let number = limited_number(&executed, bytes_max)?;
     let start = command.encoded_len() - executed.encoded_len();

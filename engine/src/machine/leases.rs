@@ -16,7 +16,7 @@ use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
 use crate::util::lazy_box::LazyBox;
 
-use lease::{At, HOLDER_BYTES_MAX, Lease, LeaseChange, LeaseNews, LeaseVerb};
+use lease::{At, HOLDER_BYTES_MAX, Lease, LeaseChange, LeaseEvent, LeaseVerb};
 use renewals::Renewals;
 use staged::Staged;
 
@@ -75,7 +75,7 @@ impl Leases {
         (at, fence): (At, Option<EntryId>),
         command: &Command<'_>,
         answer: &mut AnswerSink<'_>,
-    ) -> Option<LeaseNews> {
+    ) -> Option<LeaseEvent> {
         if command.op == Op::LeaseRenew {
             lease::renew(&mut self.table, at.time, command.value, answer);
             return None;
@@ -119,7 +119,7 @@ impl Leases {
     }
 
     /// Applies a lease's staged writes on release, or drops them if it ended otherwise. Answers a release or discard.
-    fn end_staging(&mut self, kv: &mut Kv, command: &Command<'_>, event: &mut LeaseNews, answer: &mut AnswerSink<'_>) {
+    fn end_staging(&mut self, kv: &mut Kv, command: &Command<'_>, event: &mut LeaseEvent, answer: &mut AnswerSink<'_>) {
         let (slot, what) = (event.slot, &mut event.what);
         if let LeaseChange::Transferred(_) = what {
             return;

@@ -46,7 +46,8 @@ const EXPIRES_ROW: u8 = 0x40;
 
 /// The code of the error for a request that needed the database in vain. It has had no effect.
 pub(crate) const LOAD_FAILED: &str = "LOADFAILED";
-pub(crate) const NEEDS_UPGRADE: &str =
+/// A leader of the previous release answers this just after it starts.
+const NEEDS_UPGRADE: &str =
     "ERR keys that match sink.read_through need feature version 4; run `quorate upgrade finalize`";
 
 const COLLECTION: &str =

@@ -39,11 +39,11 @@ use crate::machine::table::numbers;
 
 pub use crate::machine::keys::stored::Damaged;
 pub(crate) use pieces::{Assembly, Pieces};
-pub(crate) use sender::SnapshotSender;
+pub use sender::{SnapshotSender, Taken};
 
 /// Where the next chunk starts.
 #[derive(Clone, Debug, Hash)]
-pub struct SnapshotCursor {
+pub(crate) struct SnapshotCursor {
     /// The last key sent, or the last slot that was sent as a whole, if any.
     after: Option<Position>,
 }
@@ -94,7 +94,7 @@ const LAST_PIECE: u8 = 26;
 impl SnapshotCursor {
     /// Creates a cursor before the first key.
     #[must_use]
-    pub fn start() -> Self {
+    pub(crate) fn start() -> Self {
         Self { after: None }
     }
 
@@ -108,14 +108,6 @@ impl SnapshotCursor {
         let after: Option<(Slot, Option<&[u8]>)> = postcard::from_bytes(bytes).ok()?;
         let is_inside = after.is_none_or(|(slot, _)| slots.contains(slot));
         is_inside.then(|| Self { after: after.map(|(slot, key)| (slot, key.map(Key::new))) })
-    }
-
-    /// Appends all keys behind the cursor to `out`; returns whether that was the last chunk.
-    ///
-    /// # Errors
-    /// A key is not what was written: see [`Damaged`].
-    pub fn take(&mut self, state: &State, _wanted_bytes: usize, out: &mut Vec<u8>) -> Result<bool, Damaged> {
-        Ok(SnapshotSender::at(self.clone()).encode(state, usize::MAX, out)?.is_last)
     }
 
     /// Returns the number of the first slot that is not known to be complete.

@@ -35,7 +35,6 @@ use super::collections;
 use super::command::{Change, Command, Op};
 use super::custom::{Instances, Machines, wants_positions};
 use super::extension::evaluation::logged_messages;
-use super::hosted::Maker;
 use super::idempotency::source::{self, Turn};
 use super::idempotency::{Attempt, Requests, floor, request};
 use super::keys::coverage::Coverage;
@@ -44,7 +43,7 @@ use super::keys::kv::{Damage, Garbage, Kv};
 use super::keys::scrub::Scrubbed;
 use super::keys::stored::{Damaged, Stored};
 use super::keys::strings;
-use super::leases::lease::{self, At, LeaseNews};
+use super::leases::lease::{self, At, LeaseEvent};
 use super::leases::renewals::Renewals;
 use super::leases::{Leases, staged};
 use super::legacy::NO_HOSTED_MACHINE;
@@ -73,13 +72,6 @@ const SCRATCH_BYTES_MAX: usize = 64 << 10;
 const STAGED_TRANSACTION: &str = "ERR transactions are not supported under a PREFIX lease; send the writes without \
     MULTI, and LEASE.RELEASE applies them atomically";
 
-/// The application's code that a state runs.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Application<'a> {
-    pub(crate) maker: Option<&'a Maker>,
-    pub(crate) machines: Option<&'a Machines>,
-}
-
 /// The state machine of one replica: the group's keys and all its other records.
 #[derive(Debug)]
 pub struct State {
@@ -94,7 +86,7 @@ pub struct State {
     /// Where other threads read the keys, if any do.
     lines: Option<Box<LineWriter>>,
     /// Notifications from the most recently applied entries.
-    lease_events: LazyBox<Vec<LeaseNews>>,
+    lease_events: LazyBox<Vec<LeaseEvent>>,
     publications: LazyBox<Vec<Publication>>,
     notices: LazyBox<Vec<Notice>>,
     /// Of the last entry applied, until it is taken.
@@ -145,11 +137,6 @@ impl State {
     pub(crate) fn with_machines(mut self, machines: &Machines) -> Self {
         self.modules.set_machines(machines);
         self
-    }
-
-    #[must_use]
-    pub(crate) fn hosting(self, application: Application<'_>) -> Self {
-        application.machines.into_iter().fold(self, Self::with_machines)
     }
 
     // ---- queries ----
@@ -246,7 +233,7 @@ impl State {
     }
 
     /// Takes what has happened to leases since it was taken last, or entries were applied again.
-    pub(crate) fn take_notifications(&mut self) -> Vec<LeaseNews> {
+    pub(crate) fn take_notifications(&mut self) -> Vec<LeaseEvent> {
         self.lease_events.existing_mut().map(core::mem::take).unwrap_or_default()
     }
 
@@ -285,7 +272,7 @@ impl State {
     }
 
     /// Drops undelivered notifications.
-    pub fn forget_news(&mut self) {
+    pub fn clear_notifications(&mut self) {
         self.lease_events.reset();
         self.publications.reset();
         self.notices.reset();

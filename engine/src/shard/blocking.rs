@@ -680,7 +680,7 @@ mod tests {
 
     #[test]
     fn a_shared_read_answers_only_a_waiter_that_has_found_nothing_before_it() {
-        let mut cluster = Cluster::start_with_core(3, 1, 3, 2, Config::default());
+        let mut cluster = Cluster::start(3, 1, 3, 2, Config::default());
         cluster.run_for(5);
         let (read, blocked) = (command("xread streams s 0-0"), command("xread block 1000 streams s 0-0"));
         let nothing = execute(&mut cluster, read.as_bytes());
@@ -703,7 +703,7 @@ mod tests {
     #[test]
     fn a_pop_keeps_its_timeout_at_a_node_that_is_cut_off_and_its_late_result_is_given_back() {
         let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
-        let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config);
+        let mut cluster = Cluster::start(3, 1, 3, 2, config);
         cluster.run_for(5);
         execute(&mut cluster, command("rpush q first last").as_bytes());
         let (pop, list) = (command("brpop q 1"), command("lrange q 0 -1"));

@@ -234,7 +234,7 @@ mod tests {
     fn a_replaced_log_is_reset_and_not_repeated_even_if_it_begins_with_the_first_entry() {
         let (node, group) = (NodeId(1), GroupId(0));
         let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
-        let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config);
+        let mut cluster = Cluster::start(3, 1, 3, 2, config);
         cluster.run_for(5);
         let write = cluster.set(b"x", b"1");
         cluster.run_for(5);
@@ -252,7 +252,7 @@ mod tests {
     fn a_flush_that_finds_no_copy_still_invalidates_missing_rows() {
         let (node, group) = (NodeId(1), GroupId(0));
         let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
-        let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config);
+        let mut cluster = Cluster::start(3, 1, 3, 2, config);
         cluster.engine_mut(node).set_read_through(|key: &[u8]| key.starts_with(b"row"));
         cluster.run_for(5);
         let grant = Command { flags: Flags(LeaseVerb::Grant as u8), ..Command::new(Op::Lease, b"lock") };

@@ -2,7 +2,6 @@
 
 use super::router::{Connection, Effect, Retry, Task};
 use super::{Chain, Changed, Response, versions};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{CpuId, EntryId, GroupId, LogIndex, NodeId};
 use crate::base::time::Instant;
 use crate::group::output::{Output, Token};
@@ -115,11 +114,6 @@ pub trait Host<O> {
 
     /// Reports that the instance under `key` has been replaced here by that of its leader.
     fn report_repair(&mut self, _key: &[u8]) {}
-
-    /// Returns the version that every other node understands. The shard asks its engine instead.
-    fn feature_version(&self) -> FeatureVersion {
-        FeatureVersion::LATEST
-    }
 
     /// Returns this CPU.
     fn cpu_id(&self) -> CpuId {

@@ -12,7 +12,6 @@ use crate::machine::classified::Classified;
 use crate::machine::collections;
 use crate::machine::command::{Change, Command, Op};
 use crate::machine::custom::may_add_events;
-use crate::machine::extension::Extension;
 use crate::machine::extension::eviction::is_eviction;
 use crate::machine::extension::transaction::watches;
 use crate::machine::leases::lease::LeaseVerb;
@@ -209,7 +208,7 @@ impl KeyRules {
                         use a lease without PREFIX");
         }
         // The database could no longer refuse a write that is stored for later.
-        let mut deferred = Extension::of(&executed).filter(Extension::defers).into_iter().flat_map(|of| of.commands());
+        let mut deferred = executed.defers().then(|| executed.nested()).into_iter().flatten();
         if deferred.any(|write| matches!(self.mode_of(&write), Ok(Some(SinkMode::Sync)) | Err(_))) {
             return Err(
                 "ERR DO cannot write a key in sync mode (sink.mode, sink.sync); write it when reading the event",

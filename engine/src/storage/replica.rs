@@ -27,9 +27,10 @@ use crate::base::time::{LogTime, nanos};
 use crate::base::{planted, poison};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
+use crate::machine::custom::Machines;
 use crate::machine::keys::key_clock::KeyClock;
+use crate::machine::state::State;
 use crate::machine::state::continuation::may_hide_work;
-use crate::machine::state::{Application, State};
 use crate::protocol::comparison::{Note, Notes};
 use crate::protocol::entry::{Entries, Entry, EntryKind, HEADER_BYTES, StoredEntries};
 use crate::protocol::message::Append;
@@ -107,11 +108,11 @@ pub(crate) enum Extended {
 }
 
 impl Replica {
-    pub(crate) fn new(owner: u32, slots: SlotRange, application: Application<'_>) -> Self {
+    pub(crate) fn new(owner: u32, slots: SlotRange, application: &Machines) -> Self {
         Self {
             slots,
             log: Log::new(owner),
-            state: State::new(slots).hosting(application),
+            state: State::new(slots).with_machines(application),
             commit: LogIndex(0),
             applied: EntryId::START,
             time: LogTime(0),
@@ -125,17 +126,11 @@ impl Replica {
     }
 
     /// Creates the copy that a snapshot behind `base`, an entry of logged time `time`, fills.
-    pub(crate) fn behind(
-        owner: u32,
-        slots: SlotRange,
-        application: Application<'_>,
-        base: EntryId,
-        time: LogTime,
-    ) -> Self {
+    pub(crate) fn behind(owner: u32, slots: SlotRange, application: &Machines, base: EntryId, time: LogTime) -> Self {
         Self {
             slots,
             log: Log::starting_after(owner, base),
-            state: State::uncovered(slots).hosting(application),
+            state: State::uncovered(slots).with_machines(application),
             commit: base.index,
             applied: base,
             time,
@@ -278,7 +273,7 @@ impl Replica {
         // A list needs an item for each step, or a long one.
         let short_bytes_max = stint.entry_steps_max.map_or(usize::MAX, |steps| HEADER_BYTES + steps * size_of::<u32>());
         self.is_changing = true;
-        self.state.forget_news();
+        self.state.clear_notifications();
         let mut change_count = self.state.change_count();
         'slices: for slice in self.log.slices(pool, first..=through, usize::MAX) {
             let mut entries = StoredEntries::new(slice);

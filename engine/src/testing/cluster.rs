@@ -91,12 +91,6 @@ impl Cluster {
         Self::stopped(node_count, partitions, replicas, write_quorum, config).start_nodes(node_count)
     }
 
-    #[doc(hidden)]
-    #[must_use]
-    pub fn start_with_core(nodes: u16, partitions: u32, replicas: usize, write_quorum: usize, config: Config) -> Self {
-        Self::start(nodes, partitions, replicas, write_quorum, config)
-    }
-
     /// Starts three nodes with one group, which run the application's state machines.
     #[must_use]
     pub fn start_with_machines(config: Config, machines: Machines) -> Self {

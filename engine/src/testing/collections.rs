@@ -42,7 +42,7 @@ impl Counting {
     #[must_use]
     pub fn of(self, key: &str) -> Encoded {
         let script = Script { sha: b"", source: &[self as u8], caller: b"", is_read_only: false };
-        script.encode(key.as_bytes(), [b"0", key.as_bytes()].into_iter())
+        script.encode(None, key.as_bytes(), [b"0", key.as_bytes()].into_iter())
     }
 }
 

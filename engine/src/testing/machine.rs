@@ -5,15 +5,15 @@ use core::ops::Range;
 use fastrand::Rng;
 
 use super::sim::{self, Subject};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, Epoch, LogIndex};
 use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
+use crate::machine::custom::Machines;
 use crate::machine::custom::{Call, EmitScope, Emitter, Instances, Machine, Versioned};
 use crate::machine::snapshot::SnapshotSender;
-use crate::machine::state::{Application, State};
+use crate::machine::state::State;
 
 /// The hash tag lets a machine name streams in its slot.
 const KEY: &[u8] = b"{instance}";
@@ -54,16 +54,16 @@ pub fn check<M: Machine>(seeds: Range<u64>, input: impl Fn(u64) -> Vec<u8> + 'st
 
 fn restore_after_each_input(subject: &Subject, seed: u64) -> Result<(), String> {
     let (mut rng, slot, mut time) = (Rng::with_seed(seed), slot_of(KEY), LogTime(0));
-    let application = Application { maker: None, machines: Some(&subject.machines) };
+    let application = &subject.machines;
     let slots = SlotRange { first: slot, last: slot };
-    let [mut kept, mut restored] = [(); 2].map(|()| State::new(slots).hosting(application));
+    let [mut kept, mut restored] = [(); 2].map(|()| State::new(slots).with_machines(application));
     let (first, last) = subject.versions.clone().into_inner();
     for number in 0..INPUTS_PER_SEED {
         let input = (subject.input)(rng.u64(..));
         let version = u64::from(first) + number * u64::from(last - first + 1) / INPUTS_PER_SEED;
         let call = Call::new(KEY, subject.name, &input).encode();
         let (write, _) = Versioned::of(&call.command()).expect("it is a call");
-        let stamp = write.stamp(u32::try_from(version).unwrap_or(last), FeatureVersion::LATEST);
+        let stamp = write.stamp(u32::try_from(version).unwrap_or(last));
         let call = Command { time: stamp, ..call.command() };
         // From a microsecond to a minute, so that timers of any length are sometimes due and sometimes not.
         time = time.after(1_000 << rng.u8(..26));
@@ -71,7 +71,7 @@ fn restore_after_each_input(subject: &Subject, seed: u64) -> Result<(), String> 
         let [one, other] = [&mut kept, &mut restored].map(|state| {
             let mut answer = Vec::new();
             state.apply(id, slot, time, &call, &mut AnswerSink::into(&mut answer));
-            state.forget_news();
+            state.clear_notifications();
             answer
         });
         let located = |problem: String| format!("at input {number}, \"{}\": {problem}", input.escape_ascii());
@@ -95,12 +95,12 @@ fn emit_events(mut replicas: [&mut State; 2], id: EntryId, time: LogTime) {
     let mut entry = Vec::new();
     loop {
         let (instances, keys) = (replicas[0].module(), replicas[0].keys());
-        let scope = EmitScope { instances, keys, entry_bytes_max: usize::MAX, feature_version: FeatureVersion::LATEST };
+        let scope = EmitScope { instances, keys, entry_bytes_max: usize::MAX };
         let Some(slot) = Emitter::default().next_entry(scope, &mut entry) else { return };
         let command = Command::decode(&entry).expect("encoded just now");
         for state in &mut replicas {
             state.apply(id, slot, time, &command, &mut AnswerSink::discard());
-            state.forget_news();
+            state.clear_notifications();
         }
     }
 }
@@ -111,11 +111,11 @@ fn fingerprint_of(state: &State) -> Result<(u64, usize), String> {
     state.module::<Instances>().fingerprints().next().expect("the first call creates the instance").1
 }
 
-fn copy_of(state: &mut State, application: Application<'_>) -> State {
-    let (mut copy, mut sender) = (State::uncovered(state.slots()).hosting(application), SnapshotSender::start());
+fn copy_of(state: &mut State, application: &Machines) -> State {
+    let (mut copy, mut sender) = (State::uncovered(state.slots()).with_machines(application), SnapshotSender::start());
     while !copy.is_whole() {
         let mut chunk = Vec::new();
-        let taken = sender.take(state, (usize::MAX, FeatureVersion::LATEST), &mut chunk).expect("nothing damages it");
+        let taken = sender.take(state, usize::MAX, &mut chunk).expect("nothing damages it");
         copy.install(&chunk, taken.is_last).expect("it was encoded just now");
     }
     copy

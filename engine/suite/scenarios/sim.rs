@@ -26,7 +26,7 @@ const RARE_POINTS: &[(&str, &[&str])] = &[
     ("the clock of a stalled leader slowed down", &["wild clocks", "lease races"]),
     ("a leader with a slewed clock was cut off", &["slewed clocks"]),
     ("a read was answered while clocks were slewed", &["slewed clocks"]),
-    ("a command was refused before an upgrade", &["upgrade", "flushes"]),
+    ("a command was refused before an upgrade", &["upgrade", "leased machines"]),
     ("a request found the memory full", &["full nodes"]),
     ("a leader had a full member", &["full nodes"]),
     ("a member had no room for a snapshot", &["stale replicas"]),
@@ -64,21 +64,20 @@ fn real_consensus_finalizes_an_upgrade_under_faults() {
 
 #[test]
 fn many_groups_delay_their_commit_notices_at_the_daemons_defaults() {
-    let features = ["many groups", "sparse", "takeovers", "resending", "!batch intervals", "!upgrade"];
+    let features = ["many groups", "sparse", "takeovers", "!batch intervals", "!upgrade"];
     search(&features, &mut ["a stream of commits delayed a notice"].into(), |missing| missing.is_empty());
 }
 
 #[test]
 fn a_machine_with_a_stream_is_replayed_and_repaired_at_the_daemons_defaults() {
-    let features = ["deviating instances", "lazy followers", "resending", "!batch intervals"];
+    let features = ["deviating instances", "lazy followers", "!batch intervals"];
     let points = ["a consumer resumed an output stream", "a journal was replayed", "a deviating instance was repaired"];
     search(&features, &mut points.into(), |missing| missing.is_empty());
 }
 
 #[test]
 fn leases_fence_buffers_and_machines_at_the_daemons_defaults() {
-    let features =
-        ["leased buffers", "leased machines", "no faults", "lazy followers", "resending", "!batch intervals"];
+    let features = ["leased buffers", "leased machines", "no faults", "lazy followers", "!batch intervals"];
     let points = [
         "an event's write ran after its lease had changed hands",
         "a retired source started its numbers again",
@@ -91,7 +90,7 @@ fn leases_fence_buffers_and_machines_at_the_daemons_defaults() {
 
 #[test]
 fn clocks_are_slewed_at_the_daemons_defaults() {
-    let features = ["slewed clocks", "local reads", "lazy followers", "resending", "!batch intervals", "!upgrade"];
+    let features = ["slewed clocks", "local reads", "lazy followers", "!batch intervals", "!upgrade"];
     search(&features, &mut ["a read was answered while clocks were slewed"].into(), |missing| missing.is_empty());
 }
 
@@ -103,7 +102,7 @@ fn events_are_read_before_their_emit_entry() {
 
 #[test]
 fn chained_writes_are_refused_without_effect_at_the_daemons_defaults() {
-    let features = ["pipelines", "takeovers", "resending", "!no faults", "!batch intervals"];
+    let features = ["pipelines", "takeovers", "!no faults", "!batch intervals"];
     search(&features, &mut ["a write was refused because its chain had broken"].into(), |missing| missing.is_empty());
 }
 
@@ -195,8 +194,7 @@ mod extended {
     #[test]
     #[ignore = "slow; `.ci/run seeds` runs it"]
     fn replicas_make_room_for_snapshots_at_the_daemons_defaults() {
-        let features =
-            ["stale replicas", "strings", "cuts", "lazy followers", "resending", "!batch intervals", "!upgrade"];
+        let features = ["stale replicas", "strings", "cuts", "lazy followers", "!batch intervals", "!upgrade"];
         let points = ["a member had no room for a snapshot", "a learner freed its replica for a snapshot"];
         let reports = sim::seeds_with(SWARM_SEEDS.start, &features).take(50).map(|seed| run(seed, Mode::Core));
         let reaching = reports.filter(|report| points.iter().all(|point| report.sometimes.contains(point)));

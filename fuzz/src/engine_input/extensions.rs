@@ -47,7 +47,7 @@ fn envelope(script: &mut Script<'_>, keys: &[&[u8]], depth: u8) -> Encoded {
         _ if choice >= 124 => evaluation::publish(script.choose(keys), value(script)),
         _ if choice >= 120 => {
             let lua = evaluation::Script { sha: &[b'0'; 40], source: b"", caller: b"", is_read_only: choice % 2 == 1 };
-            lua.encode(b"", [value(script), b"1", script.choose(keys)].into_iter().skip(script.below(2)))
+            lua.encode(None, b"", [value(script), b"1", script.choose(keys)].into_iter().skip(script.below(2)))
         }
         0 | 1 if depth > 0 => {
             let mut transaction = Transaction::default();

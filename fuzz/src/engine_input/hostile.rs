@@ -6,7 +6,7 @@ use quorate_engine::entry::{EntryHeader, EntryKind, padded_len};
 use quorate_engine::ids::{EntryId, Epoch, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::{Command, Flags, Op, push_item, resolve_absolute};
-use quorate_engine::machine::snapshot::SnapshotCursor;
+use quorate_engine::machine::snapshot::SnapshotSender;
 use quorate_engine::machine::state::State;
 use quorate_engine::message::{Ack, Append, Chunk, ChunkAck, ChunkProgress, Message, Mismatch, Refused, StreamId};
 use quorate_engine::replication::comparison::Note;
@@ -137,7 +137,7 @@ fn push_chunk(script: &mut Script<'_>, group: usize, out: &mut Vec<u8>) {
             state.apply(id, slot_within(group, &command), LogTime(1), &command, &mut AnswerSink::discard());
         }
     }
-    SnapshotCursor::start().take(&state, usize::MAX, out).expect("nothing is damaged");
+    SnapshotSender::start().take(&mut state, usize::MAX, out).expect("nothing is damaged");
     let damage = script.byte();
     if damage < 32 && !out.is_empty() {
         let at = script.below(out.len());

@@ -90,7 +90,6 @@ use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::collections;
 use quorate_engine::machine::command::{Command, Op, items};
 use quorate_engine::machine::custom::Call;
-use quorate_engine::machine::extension::Extension;
 use thiserror::Error;
 
 use crate::clock::now;
@@ -182,8 +181,8 @@ impl ClientOptions {
         if Call::arguments_of(command).is_some() && command.validate().is_err() {
             return Err(SubmitError::Malformed);
         }
-        if let Some(extension) = Extension::of(command) {
-            return extension.commands().try_for_each(|nested| self.check_command(&nested));
+        if command.is_extension() {
+            return command.nested().try_for_each(|nested| self.check_command(&nested));
         }
         if command.key.len() > self.key_bytes_max {
             return too_large("key", command.key.len(), self.key_bytes_max);

@@ -127,9 +127,8 @@ impl Cpu {
     ) -> Self {
         // The core assigns the incarnation at registration.
         let own = ReplicaId { node: facts.node, incarnation: Incarnation(0) };
-        let mut engine = Engine::for_node(facts.engine.clone(), own, facts.groups_on(id));
+        let mut engine = Engine::new(facts.engine.clone(), own, facts.groups_on(id));
         engine.set_quorum_policy(QuorumPolicy::new(facts.initial_quorums()));
-        engine.contain_panics();
         if let Some(sink) = facts.settings.sink() {
             engine.set_sink_settings(&crate::sink::mark_settings(sink, facts.settings.read_through()));
             engine.set_load_tables(crate::sink::table_numbers(sink));
@@ -155,8 +154,6 @@ impl Cpu {
         if !read_through.is_empty() {
             shard.enable_read_through(Wanted::new(move |key| matches_any(&read_through, key)));
         }
-        shard.relay_changes();
-        shard.relay_messages();
         if let Some(frequencies) = &shared.frequencies {
             let patterns = facts.settings.eviction_keys().to_vec();
             let reserved_bytes = frequencies.len_bytes() / usize::from(facts.cpu_count);

@@ -126,7 +126,7 @@ pub enum StartError {
         configured: String,
     },
     /// The system's random source cannot be read.
-    #[error("cannot read /dev/urandom: {0}")]
+    #[error("cannot get random bytes from the system: {0}")]
     Random(std::io::Error),
     /// The settings do not fit together.
     #[error(transparent)]

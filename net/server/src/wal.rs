@@ -14,7 +14,7 @@ use crate::context::Shared;
 use crate::context::facts::Facts;
 
 /// Returns why a node that holds groups would not save them.
-pub(crate) fn obstacle(facts: &Facts, _shared: &Shared) -> Option<&'static str> {
+pub(crate) fn obstacle(facts: &Facts) -> Option<&'static str> {
     if facts.settings.wal_mode().is_some() {
         None
     } else if !facts.settings.saves_on_stop() {

@@ -57,18 +57,6 @@ fn add_many(client: &mut Resp, command: &str, count: usize, arguments: impl Fn(u
     }
 }
 
-/// Checks a cluster below feature version 3.
-pub(crate) fn assert_refused_before_finalize(cluster: &Cluster) {
-    let client = &mut cluster.connect(1);
-    let before = run(client, "DBSIZE");
-    for (line, _) in examples::all().filter(|(line, _)| !line.starts_with("EVALSHA")) {
-        let reply = ask(client, &line.replace('@', "{t}"));
-        assert!(matches!(&reply, Reply::Error(text) if text.contains("upgrade finalize")), "{line}: {reply:?}");
-    }
-    assert!(run(client, "MULTI; INCR {t}n; SADD {t}s a; EXEC").contains('-'));
-    assert_eq!(run(client, "DBSIZE"), before);
-}
-
 #[test]
 fn a_sink_refuses_the_collections_that_it_must_store_and_counts_the_others() {
     let Some(database) = Database::start() else { return };

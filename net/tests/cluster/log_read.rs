@@ -13,7 +13,6 @@ use quorate::resp::{Limits, Parser, Trust, table};
 use quorate_engine::ids::GroupId;
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::{Command, Flags, Op};
-use quorate_engine::machine::extension::Extension;
 use quorate_engine::machine::kv::{Kv, Moment};
 use quorate_engine::slots::SlotMap;
 use quorate_engine::time::LogTime;
@@ -133,8 +132,7 @@ impl Machine {
                 assert_eq!(self.parts.len(), 1, "{words:?} is one command");
                 let planned = Command::check(self.parts.get(0).command).expect("parts are commands");
                 // The keys alone cannot run the wrapper of a floating-point increment.
-                let mut command =
-                    Extension::of(&planned).and_then(|wrapper| wrapper.commands().next()).unwrap_or(planned);
+                let mut command = planned.nested().next().unwrap_or(planned);
                 if let Some(Ttl { ttl_ns, until_ns }) = ttl {
                     let flags = Flags((command.flags.0 & !Flags::ABSOLUTE.0) | Flags::TTL.0);
                     command = Command { flags, time: *ttl_ns, number: *until_ns, ..command };

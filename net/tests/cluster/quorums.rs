@@ -50,16 +50,6 @@ fn read_reply(value: &str, acks: u8, maybe_stale: u8) -> String {
     format!(r#"{{"value":"{value}","index":_,"acks":{acks},"maybe_stale":{maybe_stale},"repaired":_}}"#)
 }
 
-pub(super) fn assert_refused_before_finalize(cluster: &Cluster) {
-    let mut client = cluster.connect(1);
-    for line in ["QUORUM.SET k v", "QUORUM.GET k", "QUORUM CONFIG N 3 R 1 W 3", "QUORUM CONFIG", "QUORUM ADVISE"] {
-        assert!(ask(&mut client, line).error().contains("upgrade finalize"), "{line}");
-    }
-    let options = ClientOptions { cluster: String::new(), ..cluster.client(1) };
-    let refused = Client::connect(options).expect("node 1 is up").set_quorum_config(QuorumConfig::initial(3, 3));
-    assert!(matches!(&refused, Err(RequestError::Refused { text, .. }) if text.contains("upgrade finalize")));
-}
-
 #[test]
 fn the_documented_session_runs_and_stale_reads_are_opt_in() {
     let mut cluster = Cluster::start(&five().cpus(&[1, 1, 1, 2, 1]).partitions(2));

@@ -403,8 +403,7 @@ mod upgrade {
         let settings = |id, _| tls_with_secret(&authority, id, Some(SECRET), true);
         for id in 1..=3 {
             let node = cluster.node_mut(id);
-            (node.binary, node.environment) =
-                (Some(std::env::var_os("QUORATE_SIXTH_RELEASE").unwrap().into()), settings(id, true));
+            (node.binary, node.environment) = (Some(crate::upgrade::released()), settings(id, true));
             node.start();
             node.binary = None;
         }

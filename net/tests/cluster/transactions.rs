@@ -37,21 +37,6 @@ pub(crate) fn check(client: &mut Resp, rows: &[(&str, &str)]) {
     }
 }
 
-/// Checks a cluster at feature version 1, over RESP and the native protocol.
-pub(crate) fn assert_refused_before_finalize(cluster: &Cluster) {
-    let client = &mut cluster.connect(1);
-    check(client, &[("MULTI; INCR k; EXEC; SET k 1 IFNE 2", "OK -ERR -EXECABORT -ERR")]);
-    assert!(client.ask(&["EVENT.ADD", "s", "*", "p"]).error().contains("quorate upgrade finalize"));
-    for request in [&["VV.DELTA", "n", "1"][..], &["VV", "SYNC"], &["VV", "CONFLICTS"]] {
-        assert!(client.ask(request).error().contains("quorate upgrade finalize"), "{request:?}");
-    }
-    assert!(client.ask(&["WATCH", "k"]).error().contains("quorate upgrade finalize"));
-    let native = Client::connect(ClientOptions { cluster: String::new(), ..cluster.client(1) })
-        .expect("the node is up")
-        .execute(&Condition::Equal(b"1").delete(b"k").command());
-    assert!(native.is_err_and(|error| error.to_string().contains("quorate upgrade finalize")));
-}
-
 #[test]
 fn a_transaction_runs_whole_or_not_at_all() {
     let cluster = Cluster::start(&Shape::three().cpus(&[2, 1, 1]).partitions(4));

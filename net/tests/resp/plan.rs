@@ -14,7 +14,6 @@ use quorate::resp::{Encoder, Limits, Parsed, Parser, Protocol, Trust, table};
 use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::machine::answer::{Answer, AnswerSink};
 use quorate_engine::machine::command::{Command, Op, resolve_absolute};
-use quorate_engine::machine::extension::Extension;
 use quorate_engine::machine::kv::{Kv, Moment};
 use quorate_engine::slots::SlotMap;
 use quorate_engine::time::LogTime;
@@ -114,7 +113,7 @@ impl Store {
         resolve_absolute(&mut bytes, i64::try_from(self.wall_now_ns()).expect("it is long before the year 2262"));
         let command = Command::check(&bytes).expect("parts of a plan are commands");
         // The keys alone cannot run the wrapper of a floating-point increment.
-        let command = Extension::of(&command).and_then(|wrapper| wrapper.commands().next()).unwrap_or(command);
+        let command = command.nested().next().unwrap_or(command);
         let moment = Moment { time: LogTime(LOG_START_NS + self.elapsed_ns) };
         let group = &mut self.groups[self.map.group_of(slot).0 as usize];
         let mut due = Vec::new();

@@ -47,5 +47,5 @@ bugs! {
     840 REPAIR_IGNORES_OWN_COMMIT "A replica refuses the snapshot of a leader that knows less to be committed than it does."
     841 LOADED_VERSIONS_UNSENT    "Versioned writes that were loaded before their group's configuration are never sent."
     842 VERSIONED_ANSWERED_TWICE  "A panic ends the requests that the version vectors still answer."
-    843 FEATURE_GATE_DROPPED      "A leader logs the registration of a watch before feature version 5."
+    843 FEATURE_GATE_DROPPED      "A leader marks an event's entry as revised before the upgrade is finalized."
 }

@@ -219,7 +219,7 @@ impl Group {
     ) -> Result<bool, Damaged> {
         let (group, mut chunk) = (self.id(), Vec::with_capacity(bytes + 1024));
         let is_last = self.has_wrong_state() || {
-            let taken = cursor.take(&mut self.replica.state, (bytes, shared.feature_version), &mut chunk);
+            let taken = cursor.take(&mut self.replica.state, bytes, &mut chunk);
             taken.inspect_err(|Damaged| self.on_damaged(shared))?.is_last
         };
         batch.push(&Head::Chunk { group, at: self.replica.applied.index }, |out| out.extend_from_slice(&chunk));

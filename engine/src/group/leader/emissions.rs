@@ -302,7 +302,7 @@ fn has_unapplied_input(log: &Appender<'_>, last: LogIndex, key: Option<&[u8]>) -
 
 fn scope_of<'a>(state: &'a State, settings: &Settings, feature_version: FeatureVersion) -> EmitScope<'a> {
     let entry_bytes_max = settings.regular_bytes_max();
-    EmitScope { instances: state.module(), keys: state.keys(), entry_bytes_max, feature_version }
+    EmitScope { instances: state.module(), keys: state.keys(), entry_bytes_max }
 }
 
 fn starts_journal(write: &Command<'_>) -> bool {

@@ -351,7 +351,7 @@ impl Leading<'_> {
         evaluated: Evaluated,
         batch: &mut Batch,
     ) -> Result<Step, Refusal> {
-        let bytes = evaluated.encode(command, shared.feature_version, shared.evaluations.buffers.take());
+        let bytes = evaluated.encode(command, shared.evaluations.buffers.take());
         let effects = Command::decode(&bytes).expect("encoded just now");
         let (logged, growth) = (Request { command: &bytes, ..*request }, evaluated.growth_of(&effects));
         if let Submitted::LogFull = self.submit_measured(shared, now, &logged, effects, Some(growth))? {

@@ -23,7 +23,7 @@ use crate::group::output::{Bottleneck, Refusal};
 use crate::group::waiting::RETRY_AFTER;
 use crate::machine::command::Command;
 use crate::machine::custom::{Call, mark_due};
-use crate::machine::extension::{Extension, revise_collections, set_value_limit};
+use crate::machine::extension::{revise_collections, set_value_limit};
 use crate::machine::state::{State, SweepTime, key_end};
 use crate::storage::log::LogFull;
 use crate::util::lazy_box::LazyBox;
@@ -108,10 +108,10 @@ impl Expiry {
         (slot, mut bytes): End,
     ) -> Result<LogIndex, LogFull> {
         set_value_limit(&mut bytes, log.settings.value_bytes_max);
-        revise_collections(&mut bytes, log.feature_version);
-        mark_due(&mut bytes, log.feature_version, log.runs_chores);
+        revise_collections(&mut bytes);
+        mark_due(&mut bytes, log.runs_chores);
         let command = Command::decode(&bytes).expect("encoded by the state");
-        if Extension::of(&command).is_none_or(|extension| extension.commands().next().is_none()) {
+        if command.nested().next().is_none() {
             return self.append_end(log, (slot, bytes));
         }
         if self.may_have_overdue(log.clock(), log.state(), log.now) {

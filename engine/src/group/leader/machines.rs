@@ -102,7 +102,7 @@ impl Leading<'_> {
         if self.appender(shared, now).log_wall_clock().is_err() {
             return Ok(Submitted::LogFull);
         }
-        let version = (write.stamp(version, shared.feature_version) | mark).to_le_bytes();
+        let version = (write.stamp(version) | mark).to_le_bytes();
         let body = [&request.command[..version_at.start], &version, &request.command[version_at.end..]];
         let entry = NewEntry::command(request.slot, &body, growth);
         let appended = self.append_write(shared, now, request.token, request.level, &entry);

@@ -105,7 +105,7 @@ impl Leading<'_> {
         }
         let mut bytes = shared.evaluations.buffers.take();
         bytes.extend_from_slice(request.command);
-        revise_collections(&mut bytes, shared.feature_version);
+        revise_collections(&mut bytes);
         let (command_len, waiter) = (bytes.len(), Waiter::new(Kind::Queued, request.token, shared.deadline(now)));
         let key = self.waiters(shared).admit(waiter.with_command(bytes, request.level));
         self.leader.clock.record_delay(&self.replica.state, now, key, request);

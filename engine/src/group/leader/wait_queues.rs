@@ -28,7 +28,7 @@ use crate::group::waiting::{RETRY_AFTER, Waiter, WaiterKey};
 use crate::machine::carried::Carried;
 use crate::machine::collections::waiting::{NEXT_TOPIC, visit_changed};
 use crate::machine::command::{Change, Command, Op};
-use crate::machine::leases::lease::{LeaseChange, LeaseNews, LeaseVerb};
+use crate::machine::leases::lease::{LeaseChange, LeaseEvent, LeaseVerb};
 use crate::machine::state::State;
 use crate::storage::log::LogFull;
 use crate::util::id_map::IdMap;
@@ -134,7 +134,7 @@ impl WaitQueues {
     }
 
     /// Records an applied change of a lease.
-    pub(super) fn on_lease_changed(&mut self, news: LeaseNews) {
+    pub(super) fn on_lease_changed(&mut self, news: LeaseEvent) {
         let is_freed = matches!(news.what, LeaseChange::Released { .. } | LeaseChange::Expired { .. });
         let lease = Awaited::Lease(news.slot, news.resource);
         if is_freed && self.queues.contains_key(&lease) {
@@ -415,7 +415,7 @@ mod tests {
         let mut queues = queued(1);
         for resource in [b"lock", b"else"] {
             let what = LeaseChange::Released { token: EntryId::START, written: 0 };
-            queues.on_lease_changed(LeaseNews { slot: Slot(1), resource: resource.to_vec(), what });
+            queues.on_lease_changed(LeaseEvent { slot: Slot(1), resource: resource.to_vec(), what });
         }
         assert_eq!(queues.take_freed(NOW), [lease()]);
         assert!(queues.take_freed(NOW).is_empty());

@@ -48,7 +48,7 @@ impl Leading<'_> {
     ) -> Result<Submitted, Refusal> {
         let successor = Some(self.config.group).filter(|group| *group >= shared.successors_from);
         let group = successor.map_or(0, |group| group.0.into());
-        let number = lane::session_suffix(&command, group, shared.feature_version);
+        let number = lane::session_suffix(&command, group);
         let (command, mut bytes) = (Command { number, ..command }, Vec::new());
         command.encode_into(&mut bytes);
         self.submit_write(shared, now, &Request { command: &bytes, ..*request }, command)
@@ -66,9 +66,9 @@ impl Leading<'_> {
     ) -> Result<Submitted, Refusal> {
         let verdict = self.replica.check_watches(&shared.pool, request.slot, command, scan);
         let (answer_bytes_max, value_bytes_max) = (shared.settings.answer_bytes_max, shared.settings.value_bytes_max);
-        let limits = transaction::Limits { answer_bytes_max, value_bytes_max, version: shared.feature_version };
+        let limits = transaction::Limits { answer_bytes_max, value_bytes_max };
         let mut decided = transaction::decided(command, verdict, limits);
-        extension::revise_collections(&mut decided, shared.feature_version);
+        extension::revise_collections(&mut decided);
         let command = Command::decode(&decided).expect("encoded just now");
         self.submit_marked(shared, now, &Request { command: &decided, ..*request }, &command)
     }
@@ -267,7 +267,7 @@ impl Leading<'_> {
 fn leader_patch(shared: &Shared, command: &Command<'_>) -> Option<(Range<usize>, [u8; 8])> {
     match limit_at(command) {
         Some(at) => Some((at, (shared.settings.value_bytes_max as u64).to_le_bytes())),
-        None => extension::reply_limit(command, shared.feature_version, shared.settings.answer_bytes_max / 2)
+        None => extension::reply_limit(command, shared.settings.answer_bytes_max / 2)
             .or_else(|| extension::revision(command, shared.feature_version)),
     }
 }

@@ -89,7 +89,7 @@ struct AckTimes {
 impl Fanout {
     pub(crate) fn new(settings: &Settings, group_count: usize) -> Self {
         Self {
-            interval: settings.batch_interval(),
+            interval: settings.batch_interval,
             commit_notice: settings.commit_notice,
             ranking: Vec::new(),
             batch: Vec::with_capacity(group_count),
@@ -365,7 +365,7 @@ mod tests {
 
     /// `NEAR` has answered in 100 µs, and `FAR`, which connected first, in 1 ms.
     fn measured() -> Fanout {
-        let settings = Config::default().build().unwrap().with_lazy_followers(Duration::from_millis(10));
+        let settings = Config { batch_interval: Duration::from_millis(10), ..Config::default() }.build().unwrap();
         let mut fanout = Fanout::new(&settings, 1);
         for node in [FAR, NEAR] {
             fanout.connected(node);

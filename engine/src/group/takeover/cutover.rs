@@ -183,7 +183,8 @@ impl Group {
             index: one.index.max(other.index),
         });
         let time = sources.iter().map(|source| source.time).max().unwrap_or(LogTime(0));
-        let (mut state, mut is_sound) = (State::new(self.config.slots).hosting(shared.settings.application()), true);
+        let (mut state, mut is_sound) =
+            (State::new(self.config.slots).with_machines(shared.settings.application()), true);
         self.epoch_at_start = sources.iter().filter_map(|source| source.epoch_at_start).max();
         let clocks = sources.iter().map(|source| (source.state.key_clock(), time.0 - source.time.0));
         state.set_key_clock(KeyClock::merged(clocks));

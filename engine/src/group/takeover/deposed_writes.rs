@@ -105,7 +105,7 @@ impl OrphanedWrites {
                 shared.outputs.reply(write.token, Ended::Unknown { id });
                 continue;
             }
-            let entry = shared.settings.is_resending().then(|| log.entry(&shared.pool, write.index)).flatten();
+            let entry = log.entry(&shared.pool, write.index);
             let (origin, command) = entry
                 .filter(|it| !it.has_serial() && is_resendable(it.body()))
                 .map_or((Origin::Write, Vec::new()), |entry| {
@@ -188,7 +188,7 @@ impl OrphanedWrites {
         // Epochs never fall along a log, so no entry of an earlier one can follow.
         let applied = replica.applied;
         let is_over = |left: &Orphan| left.id.index <= applied.index || left.id.epoch < applied.epoch;
-        while let Some((left, waiter)) = self.pop_if(waiting, |left| settings.is_resending() && is_over(left)) {
+        while let Some((left, waiter)) = self.pop_if(waiting, is_over) {
             if left.id.index <= applied.index {
                 left.give_up(&waiter, outputs);
             } else {

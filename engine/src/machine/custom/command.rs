@@ -12,7 +12,6 @@ use super::journal::{self, Switch};
 use super::load::SnapshotPart;
 use super::poll::Motion;
 use super::user;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, LogIndex};
 use crate::machine::application::{ApplicationId, Contents, Lifetime};
 use crate::machine::carried::Carried;
@@ -297,7 +296,7 @@ impl<'a> Versioned<'a> {
     }
 
     /// Returns what the leader puts there.
-    pub(crate) fn stamp(&self, version: u32, _version: FeatureVersion) -> i64 {
+    pub(crate) fn stamp(&self, version: u32) -> i64 {
         i64::from(version) | if self.input.is_some() { FIRES_ALL } else { 0 }
     }
 }
@@ -314,7 +313,7 @@ pub(crate) fn is_answered_by_machine(command: &Command<'_>) -> bool {
 
 /// Marks an encoded command that is due: the end of an audit with [`POLLS`] if the host
 /// `runs_chores`, and a wake entry as [`SHORT`].
-pub(crate) fn mark_due(bytes: &mut [u8], _version: FeatureVersion, runs_chores: bool) {
+pub(crate) fn mark_due(bytes: &mut [u8], runs_chores: bool) {
     let mark = match Command::decode(bytes).ok().and_then(|command| open(&command, Module::Instances)) {
         Some((VERIFY, _)) if runs_chores => POLLS,
         Some((WAKE, _)) => SHORT,

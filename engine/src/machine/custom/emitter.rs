@@ -18,7 +18,6 @@ use std::collections::BTreeMap;
 use super::instances::{Callee, Instances};
 use super::load::LoadError;
 use super::outbox::{Event, Outbox, OutputStream};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::planted;
 use crate::machine::collections::Foreseen;
@@ -75,7 +74,6 @@ pub(crate) struct EmitScope<'a> {
     pub(crate) instances: &'a Instances,
     pub(crate) keys: &'a Kv,
     pub(crate) entry_bytes_max: usize,
-    pub(crate) feature_version: FeatureVersion,
 }
 
 /// Why an instance cannot run, mostly because a stream cannot take its events.
@@ -99,10 +97,6 @@ pub(crate) enum Obstacle {
     NotFrozen,
     #[error("ERR an event of the instance needs a log entry of {0} bytes; raise limits.value_max")]
     LongEvent(usize),
-    #[error("ERR output streams need feature version 5; run `quorate upgrade finalize`")]
-    OldCluster,
-    #[error("ERR this version of the machine has maps, which need feature version 6; run `quorate upgrade finalize`")]
-    Maps,
 }
 
 impl<'a> EmitScope<'a> {

@@ -8,7 +8,6 @@ mod saving;
 use core::time::Duration;
 
 use super::*;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex};
 use crate::base::slots::{SlotMap, slot_of};
 use crate::base::time::LogTime;
@@ -161,7 +160,7 @@ impl Replica {
             (State::uncovered(self.state.slots()).with_machines(machines), SnapshotSender::start());
         while !state.is_whole() {
             let mut chunk = Vec::new();
-            let taken = sender.take(&mut self.state, (64, FeatureVersion::LATEST), &mut chunk).unwrap();
+            let taken = sender.take(&mut self.state, 64, &mut chunk).unwrap();
             state.install(&chunk, taken.is_last).unwrap();
         }
         assert_eq!(state.digest(), self.state.digest());
@@ -173,7 +172,7 @@ impl Replica {
 fn a_panic_freezes_the_instance_and_keeps_its_state() {
     let mut replica = Replica::new(&machines::<0>());
     replica.call("a");
-    replica.state.forget_news();
+    replica.state.clear_notifications();
     assert!(replica.call("panic").starts_with("MACHINEFAULT apply panicked: a line??break;"));
     assert!(replica.state.take_notices().is_empty(), "a failed entry publishes nothing");
     assert!(replica.call("b").starts_with("MACHINEFAULT"));

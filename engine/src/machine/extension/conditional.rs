@@ -1,6 +1,6 @@
 //! Compare-and-set and compare-and-delete on one string.
 
-use super::{Encoded, Extension, UNKNOWN, digest_with, only_nested, open};
+use super::{Encoded, UNKNOWN, digest_with, only_nested, open};
 use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Module, Op, items, push_item};
@@ -45,8 +45,8 @@ impl<'a> Condition<'a> {
 
     /// Returns the condition of a conditional write.
     #[must_use]
-    pub fn of(extension: &Extension<'a>) -> Option<Self> {
-        match open(&extension.command, Module::Conditional)? {
+    pub fn of(command: &Command<'a>) -> Option<Self> {
+        match open(command, Module::Conditional)? {
             (IF_EQUAL, value) => Some(Self::Equal(value)),
             (IF_NOT_EQUAL, value) => Some(Self::NotEqual(value)),
             _ => None,

@@ -182,13 +182,7 @@ pub struct Script<'a> {
 impl Script<'_> {
     /// Builds the command. `args` are the number of keys, the keys and the arguments. Without keys, `route` decides the slot.
     #[must_use]
-    pub fn encode<'a>(&self, route: &[u8], args: impl Iterator<Item = &'a [u8]> + Clone) -> Encoded {
-        self.encode_for(None, route, args)
-    }
-
-    /// As [`Script::encode`], with what the leader needs to know about the client.
-    #[must_use]
-    pub fn encode_for<'a>(
+    pub fn encode<'a>(
         &self,
         client: Option<Client<'_>>,
         route: &[u8],
@@ -418,7 +412,7 @@ mod tests {
         let script = Script { sha: b"sha", source: b"return 1", caller: b"ann", is_read_only: false };
         let args = || [&b"1"[..], b"key", b"arg"].into_iter();
         let client = Client { wants_report: true, subscribers: b"some" };
-        let (plain, with_client) = (script.encode(b"", args()), script.encode_for(Some(client), b"", args()));
+        let (plain, with_client) = (script.encode(None, b"", args()), script.encode(Some(client), b"", args()));
         let commands = [plain.command(), with_client.command()];
         assert_eq!(commands.map(|command| command.validate()), [Ok(()), Ok(())]);
         assert_eq!(commands[0].request_digest(), commands[1].request_digest());

@@ -17,8 +17,7 @@
 //!  key        the first key written, whose lease decides about staging
 //! ```
 
-use super::{Encoded, Extension, digest_with, only_nested, push_command, set_reply_limit, set_value_limit};
-use crate::base::feature::FeatureVersion;
+use super::{Encoded, digest_with, only_nested, push_command, set_reply_limit, set_value_limit};
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::machine::answer::AnswerSink;
 use crate::machine::collections::ELEMENTS_MAX;
@@ -150,8 +149,8 @@ impl Command<'_> {
 }
 
 /// Returns the transaction that `command` is, carries or settles.
-pub(crate) fn within<'a>(command: &Command<'a>) -> Option<Extension<'a>> {
-    Extension::of(&command.executed()).filter(Extension::is_transaction)
+pub(crate) fn within<'a>(command: &Command<'a>) -> Option<Command<'a>> {
+    Some(command.executed()).filter(Command::is_transaction)
 }
 
 /// Whether a read can be [logged](logged_read). Such a one is never costly enough to be evaluated.
@@ -196,8 +195,6 @@ pub(crate) enum Verdict {
 pub(crate) struct Limits {
     pub(crate) answer_bytes_max: usize,
     pub(crate) value_bytes_max: usize,
-    /// The feature version, which decides how the limits are encoded.
-    pub(crate) version: FeatureVersion,
 }
 
 /// Encodes a transaction, carried or not, with the leader's verdict and limits.

@@ -131,7 +131,7 @@ pub(in crate::machine) struct At {
 
 /// A notification that a lease changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeaseNews {
+pub struct LeaseEvent {
     /// The slot of the resource.
     pub slot: Slot,
     /// The resource.
@@ -140,7 +140,7 @@ pub struct LeaseNews {
     pub what: LeaseChange,
 }
 
-impl LeaseNews {
+impl LeaseEvent {
     /// Returns the message for the channel `lease:RESOURCE`.
     pub(crate) fn message(&self) -> Vec<u8> {
         let given = |verb: &str, grant: &Grant| {
@@ -451,7 +451,7 @@ pub(super) fn apply(
     fence: Option<EntryId>,
     command: &Command<'_>,
     answer: &mut AnswerSink<'_>,
-) -> Option<LeaseNews> {
+) -> Option<LeaseEvent> {
     let Some(verb) = LeaseVerb::of(command) else {
         answer.error("ERR nothing of that kind is done to leases");
         return None;
@@ -502,7 +502,7 @@ pub(super) fn apply(
             }
         },
     });
-    change.map(|what| LeaseNews { slot: at.slot, resource: command.key.to_vec(), what })
+    change.map(|what| LeaseEvent { slot: at.slot, resource: command.key.to_vec(), what })
 }
 
 fn grant(

@@ -1,5 +1,4 @@
 use super::*;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Epoch, Slot};
 use crate::base::slots::{SlotRange, slot_of};
 use crate::machine::answer::{Answer, AnswerSink};
@@ -45,7 +44,7 @@ fn copy_of(state: &mut State) -> State {
     let (mut copy, mut sender) = (State::uncovered(state.slots()), SnapshotSender::start());
     loop {
         let mut chunk = Vec::new();
-        let is_last = sender.take(state, (4096, FeatureVersion::LATEST), &mut chunk).unwrap().is_last;
+        let is_last = sender.take(state, 4096, &mut chunk).unwrap().is_last;
         copy.install(&chunk, is_last).unwrap();
         if is_last {
             return copy;
@@ -87,9 +86,7 @@ fn a_snapshot_without_receipts_is_that_of_a_state_that_never_had_any() {
         if forgets {
             state.forget_receipts();
         }
-        assert!(
-            SnapshotSender::start().take(&mut state, (1 << 20, FeatureVersion::LATEST), &mut chunk).unwrap().is_last
-        );
+        assert!(SnapshotSender::start().take(&mut state, 1 << 20, &mut chunk).unwrap().is_last);
         chunk
     };
     let plain = chunk_of(Serial::NONE, false);

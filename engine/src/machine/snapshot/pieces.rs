@@ -9,7 +9,6 @@
 use std::borrow::Cow;
 
 use super::{InstallError, LAST_PIECE, PIECE};
-use crate::base::feature::FeatureVersion;
 
 /// The length of a piece, in chunks of the configured size: 4 MiB by default.
 const PIECE_CHUNKS: usize = 256;
@@ -24,11 +23,7 @@ pub(crate) struct Pieces {
 
 impl Pieces {
     /// Replaces the chunk from `start` to the end of `out` by its first piece, if it must be divided. Returns the other pieces.
-    pub(crate) fn divide(
-        out: &mut Vec<u8>,
-        start: usize,
-        (chunk_bytes, _version): (usize, FeatureVersion),
-    ) -> Option<Self> {
+    pub(crate) fn divide(out: &mut Vec<u8>, start: usize, chunk_bytes: usize) -> Option<Self> {
         let piece_bytes = PIECE_CHUNKS * chunk_bytes;
         (out.len() - start > piece_bytes).then(|| {
             let mut pieces = Self { chunk: out.split_off(start), piece_bytes, sent_bytes: 0 };
@@ -83,7 +78,7 @@ mod tests {
         for len in [257, 512, 1000] {
             let chunk: Vec<u8> = (0..=u8::MAX).cycle().take(len).collect();
             let mut out = [b"before", &chunk[..]].concat();
-            let mut pieces = Pieces::divide(&mut out, 6, (1, FeatureVersion::LATEST)).unwrap();
+            let mut pieces = Pieces::divide(&mut out, 6, 1).unwrap();
             let (mut assembly, mut piece, mut is_last) = (Assembly::default(), out.split_off(6), false);
             while !is_last {
                 assert_eq!((piece.len(), assembly.add(&piece, false).unwrap().len()), (257, 0));

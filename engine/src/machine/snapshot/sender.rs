@@ -5,7 +5,6 @@ use super::{
     BITMAP, COLLECTION, Damaged, END, HASH, KEY_CLOCK, PARTS, PARTS_END, RECEIPTS, RECORD, RECORDS, SnapshotCursor,
     TEXT, VALUE_BEGIN, VALUE_END, VALUE_GONE, VALUE_STEP,
 };
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::machine::command::push_item;
 use crate::machine::keys::key::Key;
@@ -16,7 +15,7 @@ use crate::machine::table::{Changed, Part, SlotRecords};
 
 /// A position in a state, with the pre-copies in progress there. While it has any, it is valid for that one [`State`] only.
 #[derive(Debug, Hash)]
-pub(crate) struct SnapshotSender {
+pub struct SnapshotSender {
     cursor: SnapshotCursor,
     /// Of the key at the cursor.
     value: Option<(Key, Precopy<Key>)>,
@@ -33,14 +32,17 @@ pub(crate) struct SnapshotSender {
 
 /// The result of [`SnapshotSender::take`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Taken {
-    pub(crate) is_last: bool,
+pub struct Taken {
+    /// Whether the snapshot is complete.
+    pub is_last: bool,
     /// The chunk's length, less what only keeps up with concurrent writes. A rate limit must not count that.
     pub(crate) paced_bytes: usize,
 }
 
 impl SnapshotSender {
-    pub(crate) fn start() -> Self {
+    /// Creates a sender before the first key.
+    #[must_use]
+    pub fn start() -> Self {
         Self::at(SnapshotCursor::start())
     }
 
@@ -65,12 +67,7 @@ impl SnapshotSender {
     ///
     /// # Errors
     /// See [`Damaged`]. The sender is unusable afterwards.
-    pub(crate) fn take(
-        &mut self,
-        state: &mut State,
-        (wanted_bytes, _version): (usize, FeatureVersion),
-        out: &mut Vec<u8>,
-    ) -> Result<Taken, Damaged> {
+    pub fn take(&mut self, state: &mut State, wanted_bytes: usize, out: &mut Vec<u8>) -> Result<Taken, Damaged> {
         let taken = self.encode(state, wanted_bytes, out)?;
         if let Some((key, copy)) = &self.value
             && core::mem::take(&mut self.is_value_new)
@@ -88,7 +85,7 @@ impl SnapshotSender {
     }
 
     /// As [`SnapshotSender::take`], without registering new pre-copies.
-    pub(super) fn encode(&mut self, state: &State, wanted_bytes: usize, out: &mut Vec<u8>) -> Result<Taken, Damaged> {
+    fn encode(&mut self, state: &State, wanted_bytes: usize, out: &mut Vec<u8>) -> Result<Taken, Damaged> {
         if state.key_clock().is_set() {
             out.push(KEY_CLOCK);
             state.key_clock().encode(out);

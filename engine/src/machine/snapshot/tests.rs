@@ -79,7 +79,7 @@ impl Pair {
     /// Returns the chunk, and whether it is the last one.
     fn send(&mut self, bytes: usize) -> (Vec<u8>, bool) {
         let mut chunk = Vec::new();
-        let is_last = self.sender.take(&mut self.source, (bytes, FeatureVersion::LATEST), &mut chunk).unwrap().is_last;
+        let is_last = self.sender.take(&mut self.source, bytes, &mut chunk).unwrap().is_last;
         assert_eq!(self.copy.install(&chunk, is_last), Ok(()));
         (chunk, is_last)
     }

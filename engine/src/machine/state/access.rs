@@ -58,7 +58,7 @@ impl State {
         for (due, slot, resource) in held.collect::<Vec<_>>() {
             self.apply(id, slot, time, &lease_end(&resource, due), &mut AnswerSink::discard());
         }
-        self.forget_news();
+        self.clear_notifications();
     }
 
     /// See [`Kv::relocate`](crate::machine::keys::kv::Kv::relocate).

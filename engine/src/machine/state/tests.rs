@@ -5,7 +5,6 @@ use super::super::carried::Carried;
 use super::super::command::{Flags, push_item};
 use super::super::pending::{Said, Terms};
 use super::*;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Epoch, GroupId, LogIndex};
 use crate::base::slots::{SlotMap, hash_tag};
 use crate::base::time::nanos;
@@ -24,7 +23,7 @@ fn id(index: u64) -> EntryId {
 
 /// Appends a chunk, and returns whether it is the last one.
 fn take(sender: &mut SnapshotSender, state: &mut State, bytes: usize, out: &mut Vec<u8>) -> Result<bool, Damaged> {
-    sender.take(state, (bytes, FeatureVersion::LATEST), out).map(|taken| taken.is_last)
+    sender.take(state, bytes, out).map(|taken| taken.is_last)
 }
 
 #[test]

@@ -160,7 +160,7 @@ fn the_leader_counts_only_the_keys_that_a_request_does_not_name() {
         assert_eq!(uses_of(&mut cluster, counting.of("sum").command()), ["sum"]);
     }
     let script = Script { sha: b"", source: &[Counting::Add as u8], caller: b"", is_read_only: false };
-    let declared = script.encode(b"", [&b"1"[..], b"sum", b"sum"].into_iter());
+    let declared = script.encode(None, b"", [&b"1"[..], b"sum", b"sum"].into_iter());
     assert!(uses_of(&mut cluster, declared.command()).is_empty());
     assert!(uses_of(&mut cluster, Command::new(Op::Set, b"plain")).is_empty());
 }

@@ -238,7 +238,7 @@ mod tests {
 
     fn formed() -> Cluster {
         let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
-        let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config);
+        let mut cluster = Cluster::start(3, 1, 3, 2, config);
         cluster.run_for(5);
         cluster
     }

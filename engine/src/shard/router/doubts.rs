@@ -247,7 +247,7 @@ mod tests {
     #[cfg(feature = "testing")]
     fn a_new_leader_takes_a_forwarded_request_before_it_hears_of_its_activation() {
         let config = crate::config::Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Default::default() };
-        let cluster = crate::testing::cluster::Cluster::start_with_core(3, 1, 3, 2, config);
+        let cluster = crate::testing::cluster::Cluster::start(3, 1, 3, 2, config);
         let (own, group, (_, write)) = (NodeId(2), GroupId(0), just_started());
         let mut router = Router::new(own, SlotMap::new(1).unwrap(), Duration::from_secs(1), 1);
         router.update(
@@ -266,7 +266,7 @@ mod tests {
     #[cfg(feature = "testing")]
     fn a_new_leader_ends_the_pause_between_inquiries() {
         let config = crate::config::Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Default::default() };
-        let cluster = crate::testing::cluster::Cluster::start_with_core(3, 1, 3, 2, config);
+        let cluster = crate::testing::cluster::Cluster::start(3, 1, 3, 2, config);
         let ((mut router, write), now, group) = (just_started(), cluster.now(), GroupId(0));
         let token = router.begin_task(now, (), Executor::Node(NodeId(2)), &Task::new(group, Slot(0), &write)).unwrap();
         router.inquire_again(now, token);

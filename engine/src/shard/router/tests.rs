@@ -7,7 +7,7 @@ use crate::testing::cluster::Cluster;
 #[test]
 fn the_time_that_a_write_was_parked_counts_toward_its_timeout() {
     let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
-    let (group, mut cluster) = (GroupId(0), Cluster::start_with_core(3, 1, 3, 2, config));
+    let (group, mut cluster) = (GroupId(0), Cluster::start(3, 1, 3, 2, config));
     cluster.run_for(5);
     let second = |count| Instant(0).saturating_add(Duration::from_secs(count));
     let mut router = Router::<()>::new(NodeId(3), SlotMap::new(1).unwrap(), Duration::from_secs(3), 16);

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::io;
 
 use super::{Batch, Disk, Recovery, Writer};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, ReplicaId};
 use crate::base::slots::SlotRange;
 use crate::config::GroupConfig;
@@ -105,8 +104,7 @@ impl Salvaged {
         batch.push(&Head::Begin(group, beginning), |_| ());
         loop {
             let mut chunk = Vec::new();
-            let is_last =
-                sender.take(&mut state, (CHUNK_BYTES, FeatureVersion::LATEST), &mut chunk).map(|taken| taken.is_last);
+            let is_last = sender.take(&mut state, CHUNK_BYTES, &mut chunk).map(|taken| taken.is_last);
             batch.push(&Head::Chunk { group, at: last.index }, |out| out.extend_from_slice(&chunk));
             if is_last.map_err(|_| io::Error::other("the state is corrupt in memory"))? {
                 break;

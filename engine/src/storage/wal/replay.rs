@@ -42,7 +42,7 @@ impl Replayed {
         if ![base.1, applied.1, commit, LogIndex(u64::MAX / 2)].is_sorted() {
             return Err(BAD_LOG);
         }
-        let (state, base) = (State::uncovered(slots).hosting(settings.application()), entry_id(base));
+        let (state, base) = (State::uncovered(slots).with_machines(settings.application()), entry_id(base));
         let (time, entries_kept) = (LogTime(time), Vec::new());
         let mut replica = Self {
             state,
@@ -172,7 +172,7 @@ impl Replayed {
             (self.applied, self.time) = (entry.id(), entry.time());
             self.applied_bytes += entry.raw().len();
         }
-        self.state.forget_news();
+        self.state.clear_notifications();
         drop(core::mem::take(self.state.garbage_mut()));
         self.close_block();
     }

@@ -415,16 +415,12 @@ impl Sim {
         self.trace(3, u64::from(id.0), me.incarnation.0);
         let slots = self.placement.slots();
         let groups = self.partitions().map(|group| match &self.core {
-            None => {
-                let mut config = self.placement.group(group);
-                config.members.iter_mut().for_each(|member| member.incarnation = Some(ONLY_INCARNATION));
-                config
-            }
+            None => self.placement.group(group).with_incarnation(ONLY_INCARNATION),
             Some(_) => GroupConfig::undecided(group, slots.slots_of(group)),
         });
         let settings = self.plan.settings();
-        let create = if self.core.is_some() { Engine::for_node } else { Engine::new };
-        let mut engine = create(settings, me, groups.collect());
+        let mut engine = Engine::new(settings, me, groups.collect());
+        engine.set_containing(false);
         if self.plan.slice_log2_max <= SHORT_SLICE_LOG2_MAX {
             engine.slice_applying(0);
         }

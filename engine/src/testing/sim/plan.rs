@@ -267,13 +267,13 @@ impl Plan {
 
     /// Returns the settings of every engine.
     pub(super) fn settings(&self) -> Settings {
-        let mut settings = self.config.clone().build().expect("plans keep within the limits").with_node_defaults();
-        if let Some(interval) =
-            if self.has(Feature::LazyFollowers) { self.batch_interval } else { Some(Duration::ZERO) }
-        {
-            settings = settings.with_lazy_followers(interval);
-        }
-        settings.with_adaptive_lease(self.is_lease_adaptive()).with_machines(self.machines())
+        let mut config = Config { is_lease_adaptive: self.is_lease_adaptive(), ..self.config.clone() };
+        config.batch_interval = if self.has(Feature::LazyFollowers) {
+            self.batch_interval.unwrap_or(config.batch_interval)
+        } else {
+            Duration::ZERO
+        };
+        config.build().expect("plans keep within the limits").with_machines(self.machines())
     }
 
     /// With both of these faults, the lease of a stalled leader must outlast a takeover.

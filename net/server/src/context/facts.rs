@@ -122,11 +122,7 @@ impl Facts {
         let cpu_count = settings.node().cpus.count();
         let engine = engine_config(&settings, cpu_count)
             .build()
-            .map_err(|error| FactsError::Engine { cpus: cpu_count, error })?
-            .with_node_defaults();
-        let engine = if settings.has_lazy_followers() { engine } else { engine.with_lazy_followers(Duration::ZERO) };
-        let engine = if settings.has_fixed_lease() { engine.with_adaptive_lease(false) } else { engine };
-        let engine = engine.with_adaptive_copy_rate(!settings.is_explicit(KeyId::CopyRate));
+            .map_err(|error| FactsError::Engine { cpus: cpu_count, error })?;
         let node = settings.node().id;
         let fingerprint = fingerprint(&settings);
         let (location, resolver) = (location_of(&settings), Resolver::new(settings.listen().peer));

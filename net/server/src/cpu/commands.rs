@@ -31,7 +31,6 @@ use std::str::FromStr;
 use std::sync::LazyLock;
 
 use quorate_engine::machine::command::Command;
-use quorate_engine::machine::extension::Extension;
 use quorate_resp::catalog::Catalog;
 pub use quorate_resp::plan;
 use quorate_resp::session::{ClientRecord, ServerView};
@@ -189,7 +188,7 @@ pub(crate) fn add_metrics(scrape: &Scrape<'_>, page: &mut Page) {
 
 /// Formats a logged write as a client command, if there is one. By default a wrapper is shown as the write in it.
 pub(crate) fn log_args<'a>(command: &Command<'a>) -> Option<LogArgs<'a>> {
-    let wrapped = || log_args(&Extension::of(command).filter(|_| !command.is_internal())?.commands().next()?);
+    let wrapped = || log_args(&command.nested().next().filter(|_| !command.is_internal())?);
     FAMILIES.iter().find_map(|family| (family.log_args)(command)).or_else(wrapped)
 }
 

@@ -42,7 +42,7 @@ pub(super) type Sleep<'a> = &'a dyn Fn(Duration);
 pub(super) fn run(facts: &Facts, shared: &Shared, sleep: Sleep<'_>) -> bool {
     let round_trip = Timing::of(&shared.network.topology()).round_trip().min(ROUND_TRIP_MAX);
     let left = Handover { facts, shared, sleep, round_trip, deadline: clock::now().saturating_add(HANDOVER_MAX) }.run();
-    match (left, crate::wal::obstacle(facts, shared)) {
+    match (left, crate::wal::obstacle(facts)) {
         (Some(0), _) => tracing::info!("handover complete: this node leads no group"),
         (Some(groups), None) => {
             tracing::info!(groups, "no node can take over these groups; they wait for this node's next start")

@@ -26,7 +26,7 @@ pub(super) enum OnFailure {
 
 /// Whether the node saves its data when it stops. A cache has none, and a failure other than a panic counts as a crash.
 pub(super) fn is_due(facts: &Facts, shared: &Shared) -> bool {
-    obstacle(facts, shared).is_none() && facts.settings.node().cache.is_empty() && !shared.termination.forbids_saving()
+    obstacle(facts).is_none() && facts.settings.node().cache.is_empty() && !shared.termination.forbids_saving()
 }
 
 /// Saves the node's data. An error is recorded as the node's failure.

@@ -151,7 +151,7 @@ impl Simulation {
         let mut facts = Facts::new(settings, clock::now()).expect("the defaults suit three nodes");
         if !self.options.has_scrub {
             let engine = EngineConfig { scrub_keys: 0, ..EngineConfig::clone(&facts.engine) }.build();
-            facts.engine = engine.expect("the scrub is optional").with_node_defaults();
+            facts.engine = engine.expect("the scrub is optional");
         }
         let facts = facts.with_machines(self.machines.clone());
         let mut transport = transport_settings(&facts.settings);

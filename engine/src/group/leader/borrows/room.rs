@@ -153,7 +153,7 @@ impl Room<'_> {
         let growth = self.growth_of(command);
         let is_short = growth > 0 && self.used_bytes() + growth > self.shared.memory.lowest();
         let is_removal = |write: Command<'_>| collections::is_write(&write) && growth_max(&write) == 0;
-        if is_short && command.op != Op::Settle && !command.is_evaluated() && transaction.commands().any(is_removal) {
+        if is_short && command.op != Op::Settle && !command.is_evaluated() && transaction.nested().any(is_removal) {
             self.check_memory(growth, only_drains(command))?;
         }
         Ok(())

@@ -13,7 +13,6 @@ use super::{Append, Facts, NOT_LOADED, ReadThrough, SharedReadThrough, load_fail
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::Instant;
 use crate::machine::command::{Change, Command, changes_of};
-use crate::machine::extension::Extension;
 use crate::machine::keys::kv::digest_of_key;
 use crate::machine::read_through::{Need, Pin, is_flush};
 use crate::machine::{database, watches};
@@ -269,7 +268,7 @@ impl ReadThrough {
 fn refusal_of(cpu: &SharedReadThrough, facts: &Facts<'_>, request: QueuedRequest<'_>) -> Option<&'static str> {
     let executed = request.command.executed();
     // Such a write would run later, when its key may be unknown and unpinned.
-    let is_deferred = (!executed.is_leaf() && Extension::of(&executed).is_some_and(|extension| extension.defers()))
+    let is_deferred = (!executed.is_leaf() && executed.defers())
         || facts.replica.state.stages(request.slot, facts.replica.time, request.command);
     if is_deferred { Some(DEFERRED) } else { cpu.refusal(request.command) }
 }

@@ -20,14 +20,14 @@ pub(in crate::group) struct LeaseDemand {
 impl LeaseDemand {
     #[inline]
     pub(super) fn record_read(&mut self, net: &impl Network, now: Instant) {
-        if net.settings().is_lease_adaptive() {
+        if net.settings().is_lease_adaptive {
             self.read_at = now;
         }
     }
 
     /// Notes a backup that has found no lease. A short one could end before each retry of its client.
     pub(super) fn record_backup(&mut self, net: &impl Network, now: Instant) {
-        if net.settings().is_lease_adaptive() {
+        if net.settings().is_lease_adaptive {
             self.backup_at = now;
         }
     }
@@ -40,7 +40,7 @@ impl LeaseDemand {
     /// Returns the length to ask for, unless reader leases need more.
     #[inline]
     pub(super) fn length(&self, net: &impl Network, now: Instant) -> LeaseLength {
-        if !net.settings().is_lease_adaptive() || is_within(self.backup_at, REMEMBERED_NS, now) {
+        if !net.settings().is_lease_adaptive || is_within(self.backup_at, REMEMBERED_NS, now) {
             LeaseLength::FULL
         } else if self.has_read_within(REMEMBERED_NS, now) {
             length_for_reads(net)
@@ -53,7 +53,7 @@ impl LeaseDemand {
 /// Returns the length that plain reads need. An echo that waits for a disk could outlast a short lease.
 #[inline]
 pub(in crate::group) fn length_for_reads(net: &impl Network) -> LeaseLength {
-    if net.settings().is_lease_adaptive() && !net.is_sync() { net.settings().short_lease() } else { LeaseLength::FULL }
+    if net.settings().is_lease_adaptive && !net.is_sync() { net.settings().short_lease() } else { LeaseLength::FULL }
 }
 
 #[inline]

@@ -267,7 +267,7 @@ impl Replicator<'_> {
         } else if now >= send.next_at {
             Some(Step::Chunk)
         } else {
-            net.settings().has_adaptive_copy_rate().then_some(Step::ExtraChunk)
+            net.settings().has_adaptive_copy_rate.then_some(Step::ExtraChunk)
         }
     }
 
@@ -304,11 +304,11 @@ impl Replicator<'_> {
         let state = &mut self.replica.state;
         let mut bytes = 0;
         let chunk = net.outputs().chunk(to, position, message_epoch, |out| {
-            let (start, wanted) = (out.len(), (chunk_bytes, version));
-            let taken = send.cursor.take(state, wanted, out)?;
+            let start = out.len();
+            let taken = send.cursor.take(state, chunk_bytes, out)?;
             bytes = taken.paced_bytes;
             let at = applied.max(if planted::is(planted::common::GAP_AFTER_SNAPSHOT) { send.base } else { applied });
-            let pieces = Pieces::divide(out, start, wanted);
+            let pieces = Pieces::divide(out, start, chunk_bytes);
             send.divided = pieces.map(|pieces| DividedChunk { pieces, at, time, is_last: taken.is_last });
             let (sequence, is_last) = (send.sent, taken.is_last && send.divided.is_none());
             send.on_chunk_sent(is_last, now);

@@ -82,8 +82,9 @@ fn waiters_that_a_handover_refuses_do_not_keep_the_leader_from_logging_its_time(
 
 /// Also checks the counts, and that no waiter is left. The cluster panics at a second reply.
 fn outcome_of(wait: Wait, faults: &[Fault], case: &str) -> String {
-    let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
-    let cluster = &mut Cluster::start_with_core(3, 1, 3, 2, config);
+    let config =
+        Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, is_lease_adaptive: false, ..Config::default() };
+    let cluster = &mut Cluster::start(3, 1, 3, 2, config);
     cluster.run_for(5);
     cluster.set(b"x", b"600");
     cluster.submit(grant(b"holder"));

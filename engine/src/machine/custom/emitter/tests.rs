@@ -72,8 +72,7 @@ fn call(state: &mut State, input: &[u8]) -> String {
 
 /// Returns the entries that a new leader would append.
 fn entries(state: &State, entry_bytes_max: usize) -> Vec<Vec<u8>> {
-    let feature_version = FeatureVersion::LATEST;
-    let scope = EmitScope { instances: state.module(), keys: state.keys(), entry_bytes_max, feature_version };
+    let scope = EmitScope { instances: state.module(), keys: state.keys(), entry_bytes_max };
     let (mut emitter, mut entry, mut all) = (Emitter::default(), Vec::new(), Vec::new());
     while emitter.next_entry(scope, &mut entry).is_some() {
         assert!(entry.len() <= entry_bytes_max);
@@ -149,7 +148,7 @@ fn adds_have_the_marks_that_those_of_a_client_would_get() {
     let mut sent = logged.clone();
     clear_marks(&mut sent, REVISED | UNLIMITED | IDENTIFYING);
     assert_ne!(sent, logged);
-    revise_collections(&mut sent, FeatureVersion::LATEST);
+    revise_collections(&mut sent);
     assert_eq!(sent, logged);
 }
 
@@ -164,7 +163,7 @@ fn pending_events_survive_a_snapshot_and_wait_for_an_entry_that_fits() {
     let mut sender = SnapshotSender::start();
     while !copy.is_whole() {
         let mut chunk = Vec::new();
-        let taken = sender.take(&mut state, (64, FeatureVersion::LATEST), &mut chunk).unwrap();
+        let taken = sender.take(&mut state, 64, &mut chunk).unwrap();
         copy.install(&chunk, taken.is_last).unwrap();
     }
     assert_eq!([1_000, 1_000, 3_000].map(|bytes_max| emit(&mut copy, bytes_max)), [3, 3, 5]);

@@ -144,7 +144,7 @@ fn copy_while(
     let (mut copy, mut sender, mut longest) = (Replica { state, ..*source }, SnapshotSender::start(), 0);
     for _ in 0..10_000 {
         let mut chunk = Vec::new();
-        let taken = sender.take(&mut source.state, (512, FeatureVersion::LATEST), &mut chunk).unwrap();
+        let taken = sender.take(&mut source.state, 512, &mut chunk).unwrap();
         copy.state.install(&chunk, taken.is_last).unwrap();
         longest = longest.max(chunk.len());
         if taken.is_last {

@@ -61,7 +61,7 @@ fn a_copy_ends_although_large_instances_of_one_slot_change_before_every_chunk() 
             call(&mut copy, key);
         }
         let mut chunk = Vec::new();
-        let is_last = sender.take(&mut original.state, (64, FeatureVersion::LATEST), &mut chunk).unwrap().is_last;
+        let is_last = sender.take(&mut original.state, 64, &mut chunk).unwrap().is_last;
         copy.state.install(&chunk, is_last).unwrap();
         is_last
     });

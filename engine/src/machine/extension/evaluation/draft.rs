@@ -166,18 +166,13 @@ impl Evaluated {
         self.writes.is_empty() && self.messages.is_empty() && !self.is_recorded
     }
 
-    /// Whether its entry holds messages.
-    pub(crate) fn logs_messages(&self, _version: FeatureVersion) -> bool {
-        !self.messages.is_empty()
-    }
-
     /// Returns the bytes to reserve for its [encoded](Evaluated::encode) effects.
     pub(crate) fn growth_of(&self, effects: &Command<'_>) -> usize {
         growth_max(effects).saturating_sub(self.overestimate)
     }
 
     /// Returns the command to log for `request`. `effects` is an empty buffer.
-    pub(crate) fn encode(&self, request: &Command<'_>, _version: FeatureVersion, mut effects: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn encode(&self, request: &Command<'_>, mut effects: Vec<u8>) -> Vec<u8> {
         let (Carried { request: id, .. }, command) = unwrapped(request);
         let digest = if self.is_recorded { command.request_digest() } else { 0 };
         let arguments: [&[u8]; 3] = [&digest.to_le_bytes(), &self.reply, &self.messages];
@@ -514,7 +509,7 @@ impl Evaluation<'_> {
                     self.popped_bytes_max(answer)
                 };
                 set_reply_limit(&mut stamped, bytes_max);
-                revise_collections(&mut stamped, self.scope.version);
+                revise_collections(&mut stamped);
             }
             self.execute(&stamped, answer);
             if stamped.capacity() <= KEPT_BYTES_MAX {
@@ -751,7 +746,7 @@ impl Steps for Evaluation<'_> {
         let mut answer = Vec::new();
         let mut stamped = self.stamped(write, Vec::new());
         if write.is_extension() {
-            revise_collections(&mut stamped, self.scope.version);
+            revise_collections(&mut stamped);
         }
         self.execute(&stamped, &mut AnswerSink::into(&mut answer));
         match (&self.abort, Answer::read(&answer)) {

@@ -121,7 +121,7 @@ mod tests {
 
     fn request(sha: u8, source: &[u8]) -> Vec<u8> {
         let script = Script { sha: &[sha; 40], source, caller: b"", is_read_only: false };
-        script.encode_for(Some(Client::default()), b"", [&b"1"[..], b"key"].into_iter()).0
+        script.encode(Some(Client::default()), b"", [&b"1"[..], b"key"].into_iter()).0
     }
 
     /// Returns how many bytes were sent.

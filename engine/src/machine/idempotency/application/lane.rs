@@ -15,7 +15,6 @@
 //!   overtaken.
 
 use super::{Contents, Lifetime, SCOPE_BYTES, push_head};
-use crate::base::feature::FeatureVersion;
 use crate::base::time::LogTime;
 use crate::machine::command::{Command, Op};
 
@@ -46,7 +45,7 @@ pub fn open_session(key: &[u8]) -> Command<'_> {
 
 /// Returns the number that a leader puts at the end of a session's name. A negative one offers lanes, and one of
 /// [`ORDER_OFFERED`] or less offers positions too.
-pub(crate) fn session_suffix(command: &Command<'_>, group: i64, _version: FeatureVersion) -> i64 {
+pub(crate) fn session_suffix(command: &Command<'_>, group: i64) -> i64 {
     if command.value == WANTED { ORDER_OFFERED - group } else { group }
 }
 
@@ -131,7 +130,7 @@ mod tests {
     fn lanes_and_positions_are_offered_on_request() {
         for (command, expected) in [(open_session(b"k"), true), (Command::new(Op::SessionTime, b"k"), false)] {
             for group in [0, 70] {
-                let command = Command { number: session_suffix(&command, group, FeatureVersion::LATEST), ..command };
+                let command = Command { number: session_suffix(&command, group), ..command };
                 let mut reply = Vec::new();
                 Replica::new().state.apply(ENTRY, Slot(0), LogTime(0), &command, &mut AnswerSink::into(&mut reply));
                 let Some((Answer::Bulk(session), _)) = Answer::read(&reply) else { panic!("{reply:?}") };

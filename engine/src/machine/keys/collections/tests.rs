@@ -1,7 +1,6 @@
 mod renames;
 
 use super::*;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::EntryId;
 use crate::base::slots::SlotRange;
 use crate::base::time::LogTime;
@@ -27,7 +26,7 @@ pub(super) fn encode(line: &str) -> Encoded {
 /// Runs a command as a leader logs it. Returns its answer, or the text of its error.
 fn execute(keys: &mut Kv, command: &Encoded) -> Result<Vec<u8>, String> {
     let (mut bytes, mut answer) = (command.as_bytes().to_vec(), Vec::new());
-    revise_collections(&mut bytes, FeatureVersion::LATEST);
+    revise_collections(&mut bytes);
     let command = Command::check(&bytes).unwrap();
     if command.op.is_write() {
         keys.apply_in(slot_of(b"s"), MOMENT, &command, &mut AnswerSink::into(&mut answer));
@@ -154,7 +153,7 @@ fn a_marked_write_is_the_same_request() {
     {
         let sent = encode(line);
         let mut bytes = sent.as_bytes().to_vec();
-        revise_collections(&mut bytes, FeatureVersion::LATEST);
+        revise_collections(&mut bytes);
         let logged = Command::check(&bytes).unwrap();
         assert_ne!(logged, sent.command(), "{line}");
         assert_eq!(logged.request_digest(), sent.command().request_digest());
@@ -182,7 +181,7 @@ fn a_snapshot_converges_while_values_are_renamed_copied_and_trimmed() {
                 }
             }
             if turn >= 12 && rng.bool() {
-                let (mut chunk, wanted) = (Vec::new(), (rng.usize(1..8000), FeatureVersion::LATEST));
+                let (mut chunk, wanted) = (Vec::new(), rng.usize(1..8000));
                 let is_last = sender.take(&mut states[0], wanted, &mut chunk).unwrap().is_last;
                 assert_eq!(states[1].install(&chunk, is_last), Ok(()), "seed {seed}");
                 if is_last {
@@ -207,7 +206,7 @@ fn a_snapshot_ends_although_a_late_key_is_copied_before_every_chunk() {
     let has_ended = (0..50).any(|_| {
         states.iter_mut().for_each(|state| apply(state, "share {s}0 {s}4 list 0"));
         let mut chunk = Vec::new();
-        let is_last = sender.take(&mut states[0], (8, FeatureVersion::LATEST), &mut chunk).unwrap().is_last;
+        let is_last = sender.take(&mut states[0], 8, &mut chunk).unwrap().is_last;
         assert_eq!(states[1].install(&chunk, is_last), Ok(()));
         is_last
     });
@@ -232,7 +231,7 @@ fn a_snapshot_ends_although_a_value_keeps_moving_to_a_later_key() {
             key.push('+');
         }
         let mut chunk = Vec::new();
-        let is_last = sender.take(&mut states[0], (400, FeatureVersion::LATEST), &mut chunk).unwrap().is_last;
+        let is_last = sender.take(&mut states[0], 400, &mut chunk).unwrap().is_last;
         assert_eq!(states[1].install(&chunk, is_last), Ok(()));
         is_last
     });

@@ -70,11 +70,6 @@ impl Kv {
         });
     }
 
-    /// Cost: a look at every key.
-    pub(crate) fn has_collections(&self) -> bool {
-        self.tables.iter().any(|table| table.iter().any(|item| matches!(item.value(), Value::Collection(_))))
-    }
-
     pub(crate) fn incoming_key(&self) -> Option<&[u8]> {
         self.incoming.as_ref().map(|incoming| incoming.key.as_bytes())
     }

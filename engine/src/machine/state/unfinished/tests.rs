@@ -1,5 +1,4 @@
 use super::*;
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Epoch, LogIndex};
 use crate::base::slots::{SlotRange, slot_of};
 use crate::machine::carried::HAS_POSITION;
@@ -8,7 +7,6 @@ use crate::machine::command::{Flags, push_item};
 use crate::machine::extension::transaction::{self, Limits, Transaction, Verdict};
 use crate::machine::extension::{Encoded, revise_collections};
 
-const VERSION: FeatureVersion = FeatureVersion::LATEST;
 /// They go through the indexes, which no digest covers.
 const READS: [&str; 3] = ["zscan {s}z 0 9999", "xpending {s}x g - + 9999 ann", "xpending {s}x g - + 9999 bob"];
 
@@ -31,7 +29,7 @@ impl Pair {
     }
 
     fn apply(&mut self, mut bytes: Vec<u8>) -> usize {
-        revise_collections(&mut bytes, VERSION);
+        revise_collections(&mut bytes);
         self.apply_as_is(&Command::check(&bytes).unwrap())
     }
 
@@ -81,7 +79,7 @@ fn with_items(op: Op, key: &str, line: &str) -> Vec<u8> {
 }
 
 fn logged(transaction: &Transaction, answer_bytes_max: usize) -> Vec<u8> {
-    let limits = Limits { answer_bytes_max, value_bytes_max: 1 << 20, version: VERSION };
+    let limits = Limits { answer_bytes_max, value_bytes_max: 1 << 20 };
     transaction::decided(&transaction.build().command(), Verdict::Commit, limits)
 }
 

@@ -132,7 +132,8 @@ impl DataThread {
         };
         let groups = (0..self.slots.group_count()).map(GroupId);
         let groups = groups.map(|group| GroupConfig::undecided(group, self.slots.slots_of(group))).collect();
-        let mut engine = Engine::for_node(config.build().expect("valid settings").with_node_defaults(), me, groups);
+        let mut engine = Engine::new(config.build().expect("valid settings"), me, groups);
+        engine.set_containing(false);
         engine.advance_feature_version(FeatureVersion::LATEST);
         self.engine = Some((me, engine));
         let peers = (1..=self.node_count).map(NodeId).filter(|peer| *peer != self.node);

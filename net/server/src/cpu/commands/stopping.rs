@@ -39,7 +39,7 @@ fn check(Env { facts, shared, .. }: &Env) -> Result<(), String> {
         return Err(String::from("this node is embedded; only its own process can stop it"));
     } else if !node.cache.is_empty() || facts.settings.wal_mode().is_some() {
         return Ok(());
-    } else if let Some(why) = obstacle(facts, shared) {
+    } else if let Some(why) = obstacle(facts) {
         return Err(format!("this node would not save its data: {why}; send SIGTERM to stop it anyway"));
     }
     let dir = node.data_dir.ancestors().find(|dir| dir.exists()).unwrap_or(".".as_ref());

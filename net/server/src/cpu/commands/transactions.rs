@@ -1,7 +1,6 @@
 //! The transaction and compare-and-delete commands. `connections::resp::transaction` handles `MULTI`, `EXEC` and `WATCH`.
 
 use quorate_engine::machine::command::{Command, Op};
-use quorate_engine::machine::extension::Extension;
 use quorate_engine::machine::extension::conditional::Condition;
 use quorate_resp::plan;
 use quorate_resp::table::{Argument, Barrier, Categories, CommandRow, Control, Flags, Group, KeyFlags, Property};
@@ -63,13 +62,12 @@ const fn delete(name: &'static str, arity: i16) -> CommandRow {
 }
 
 fn show<'a>(command: &Command<'a>) -> Option<LogArgs<'a>> {
-    let extension = Extension::of(command)?;
-    let (option, value) = match Condition::of(&extension)? {
+    let (option, value) = match Condition::of(command)? {
         Condition::Equal(value) => ("IFEQ", value),
         Condition::NotEqual(value) => ("IFNE", value),
         _ => return None,
     };
-    let write = extension.commands().next()?;
+    let write = command.nested().next()?;
     let args = if write.op == Op::Delete { vec![text("DELEX"), command.key.into()] } else { log_args(&write)? };
     Some([args, vec![text(option), value.into()]].concat())
 }

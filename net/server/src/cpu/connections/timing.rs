@@ -5,7 +5,6 @@
 //! includes forwarding and replication, and costs one clock reading per turn. Requests that may block are not measured.
 
 use quorate_engine::machine::command::{Command, Op};
-use quorate_engine::machine::extension::Extension;
 use quorate_engine::router::{Effect, leaders};
 use quorate_engine::time::Instant;
 
@@ -51,7 +50,7 @@ fn measured_op(command: &Command<'_>) -> Option<Op> {
     if may_block || leaders::known_version(&command).is_some() {
         return None;
     }
-    let nested = Extension::of(&command).and_then(|extension| extension.commands().next());
+    let nested = command.nested().next();
     Some(nested.map(|nested| nested.op).filter(|op| op.is_write() == command.op.is_write()).unwrap_or(command.op))
 }
 

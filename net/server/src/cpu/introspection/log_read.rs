@@ -21,7 +21,7 @@ use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::application::ApplicationId;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op};
-use quorate_engine::machine::extension::{Extension, evaluation, eviction};
+use quorate_engine::machine::extension::{evaluation, eviction};
 use quorate_engine::machine::proposed::ACCEPTED;
 use quorate_engine::machine::scope::Scope;
 use quorate_engine::router::Task;
@@ -138,9 +138,8 @@ fn write_entry(entry: &Entry<'_>, downtime_ns: u64, sink: &mut AnswerSink<'_>) {
     let brought = if command.op == Op::Carry { Carried::read(&command) } else { None };
     let (carried, command) = brought.unwrap_or((Carried::default(), command));
     let brought = usize::from(carried.fence.is_some()) + usize::from(carried.request.is_some());
-    let is_atomic = |extension: &Extension<'_>| extension.is_transaction() || evaluation::is_effects(&command);
-    if let Some(transaction) = Extension::of(&command).filter(is_atomic) {
-        write_transaction(entry, &transaction, brought, sink);
+    if command.is_transaction() || evaluation::is_effects(&command) {
+        write_transaction(entry, &command, brought, sink);
         return write_carried(&carried, sink);
     }
     if eviction::is_eviction(&command) && command.is_internal() {
@@ -149,15 +148,12 @@ fn write_entry(entry: &Entry<'_>, downtime_ns: u64, sink: &mut AnswerSink<'_>) {
         return sink.bulk(command.key);
     }
     let args = log_args(&command);
-    if let Some(extension) = Extension::of(&command).filter(|_| args.is_none()) {
-        return write_internal(entry, command.key, &extension, sink);
+    if command.is_extension() && args.is_none() {
+        return write_internal(entry, command.key, &command, sink);
     }
     match args {
         Some(words) => {
-            let command = Extension::of(&command)
-                .filter(|extension| !extension.defers())
-                .and_then(|extension| extension.commands().next())
-                .unwrap_or(command);
+            let command = command.nested().next().filter(|_| !command.defers()).unwrap_or(command);
             let has_end = command.flags.has(Flags::TTL);
             write_fields(entry, "command", brought + if has_end { 3 } else { 1 }, sink);
             sink.bulk(b"command");
@@ -185,8 +181,8 @@ fn write_entry(entry: &Entry<'_>, downtime_ns: u64, sink: &mut AnswerSink<'_>) {
 }
 
 /// Writes an entry that the leader appended for a module, with the write that it executes, if any.
-fn write_internal(entry: &EntryHeader, key: &[u8], extension: &Extension<'_>, sink: &mut AnswerSink<'_>) {
-    let write = extension.commands().next().and_then(|write| log_args(&write)).unwrap_or_default();
+fn write_internal(entry: &EntryHeader, key: &[u8], extension: &Command<'_>, sink: &mut AnswerSink<'_>) {
+    let write = extension.nested().next().and_then(|write| log_args(&write)).unwrap_or_default();
     write_fields(entry, "internal", 2, sink);
     sink.bulk(b"key");
     sink.bulk(key);
@@ -197,11 +193,11 @@ fn write_internal(entry: &EntryHeader, key: &[u8], extension: &Extension<'_>, si
 
 /// Writes the entry of a transaction, or of a script's effects; `more` fields follow. Answers cannot nest deeper, so the
 /// arguments of all writes form one list, and `lengths` says where to split it.
-fn write_transaction(entry: &EntryHeader, transaction: &Extension<'_>, more: usize, sink: &mut AnswerSink<'_>) {
+fn write_transaction(entry: &EntryHeader, transaction: &Command<'_>, more: usize, sink: &mut AnswerSink<'_>) {
     if transaction.is_aborted() {
         return write_fields(entry, "transaction_aborted", more, sink);
     }
-    let writes: Vec<_> = transaction.commands().filter_map(|command| log_args(&command)).collect();
+    let writes: Vec<_> = transaction.nested().filter_map(|command| log_args(&command)).collect();
     write_fields(entry, "transaction", more + 2, sink);
     sink.bulk(b"commands");
     sink.array(writes.iter().map(Vec::len).sum());

@@ -9,11 +9,10 @@ use quorate_engine::feed;
 use quorate_engine::ids::{Epoch, GroupId, ReplicaId};
 use quorate_engine::machine::caller;
 use quorate_engine::machine::command::Command;
-use quorate_engine::machine::extension::Extension;
 use quorate_engine::machine::extension::evaluation::Sources;
 use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::message::Envelope;
-use quorate_engine::router::{Router, leaders};
+use quorate_engine::router::{Message, leaders};
 use quorate_engine::serving::{Chain, Code, Failed, Response};
 use quorate_engine::versions::Versions;
 use quorate_resp::plan::PlanError;
@@ -210,33 +209,39 @@ impl Handler<'_> {
     fn handle_peer_request(&mut self, peer: ReplicaId, (about, chain): (About, Chain), request: &Request<'_>) {
         let (front, conn, group) = (&mut *self.front, self.conn, about.group);
         if Versions::is_message(&request.command) {
-            self.shard.receive_versions(front, (peer, group), &request.command);
-        } else if Extension::of(&request.command).is_some()
-            && !request.command.op.is_write()
-            && self.shard.receive_relayed(front, peer.node, &request.command)
-        {
-            front.load += 1;
-        } else if Sources::is_abridged(&request.command) {
-            self.handle_abridged(peer, (about, chain), request);
-        } else if let Some(query) = Shard::query_in(&request.command) {
-            let origin = Origin::native(conn, request.head.number);
-            queries::answer_node(self.shard, front, origin, group, query);
-        } else if !Router::<Origin>::is_message(&request.command) {
-            self.shard.engine_mut().prefer_follower(peer.node);
-            // The peer has checked the feature version, and may hear of a new one before this node does.
-            serve(
-                self.shard,
-                front,
-                Origin::Native { conn, number: request.head.number, stamp: Stamp::NONE, chain },
-                (about, &Unwrapped::of(request)),
-            );
-        } else if let Some(reply) = self.shard.receive_read_index_from(front, peer.node, &request.command) {
-            // Four bytes for each group, so a quarter of a client.
-            front.load += request.command.value.len();
-            // Without the reply, the peer forwards its reads.
-            _ = front.conns.try_send(conn, |out| frames::encode_message(out, group, &reply));
-        } else {
-            front.conns.backlog.retry_reads();
+            return self.shard.receive_versions(front, (peer, group), &request.command);
+        }
+        match Message::decode(&request.command) {
+            Some(Message::Relay(bytes)) => {
+                self.shard.receive_relay(front, peer.node, bytes);
+                front.load += 1;
+            }
+            Some(Message::Eviction(bytes)) => {
+                self.shard.receive_eviction(front.env.now, bytes);
+                front.load += 1;
+            }
+            Some(Message::Abridged) => self.handle_abridged(peer, (about, chain), request),
+            Some(Message::HostQuery { kind, query }) => {
+                let origin = Origin::native(conn, request.head.number);
+                queries::answer_node(self.shard, front, origin, group, (kind, query));
+            }
+            Some(Message::ReadIndexQuery(query)) => {
+                let reply = self.shard.answer_read_index(front, peer.node, query);
+                // Four bytes for each group, so a quarter of a client.
+                front.load += request.command.value.len();
+                // Without the reply, the peer forwards its reads.
+                _ = front.conns.try_send(conn, |out| frames::encode_message(out, group, &reply));
+            }
+            Some(Message::ReadIndexReply(reply)) => {
+                self.shard.receive_read_index(reply);
+                front.conns.backlog.retry_reads();
+            }
+            Some(Message::Leaders { .. } | Message::Feed(_)) | None => {
+                self.shard.engine_mut().prefer_follower(peer.node);
+                // The peer has checked the feature version, and may hear of a new one before this node does.
+                let origin = Origin::Native { conn, number: request.head.number, stamp: Stamp::NONE, chain };
+                serve(self.shard, front, origin, (about, &Unwrapped::of(request)));
+            }
         }
     }
 

@@ -132,13 +132,8 @@ pub(crate) fn refusal(shard: &Shard, group: GroupId, untold: Untold) -> Failed {
             "ERR group {group} has been split or merged, and this node does not have its log; read its keys anew and follow \
              the groups that PARTITION MAP lists"
         ),
-        Untold::NotHere { .. } if shard.can_relay() => {
-            format!("UNAVAILABLE group {group} is moving or has no leader; retry shortly")
-        }
         Untold::NotHere { .. } => {
-            let members = shard.table().active(group).into_iter().flat_map(|config| &config.members);
-            let nodes: Vec<String> = members.map(|member| member.node.to_string()).collect();
-            format!("ERR {untold}: ask node {}", nodes.join(" or "))
+            format!("UNAVAILABLE group {group} is moving or has no leader; retry shortly")
         }
         // Clients retry on this error code.
         Untold::Copying { .. } => format!("LOADING {untold}; retry shortly or use another node"),

@@ -28,8 +28,7 @@ fn a_draft_executes_a_logged_transaction_by_its_verdict() {
     transfer.push(&Command { number: -2, ..Command::new(Op::Increment, b"{t}a") });
     transfer.push(&Command { number: 2, ..Command::new(Op::Increment, b"{t}b") });
     let (transfer, mut draft) = (transfer.build(), Draft::new(slot));
-    let limits =
-        transaction::Limits { answer_bytes_max: 1 << 20, value_bytes_max: 1 << 20, version: FeatureVersion::LATEST };
+    let limits = transaction::Limits { answer_bytes_max: 1 << 20, value_bytes_max: 1 << 20 };
     for verdict in [Verdict::Commit, Verdict::Abort] {
         let logged = transaction::decided(&transfer.command(), verdict, limits);
         assert!(draft.replay(&state, LogTime(0), &Command::decode(&logged).unwrap()));

@@ -17,7 +17,7 @@ fn assert_copied((element, len): (&[u8], usize), chunk_bytes: usize, lines_at: i
             states.iter_mut().for_each(|state| apply(state, &encode(&line)));
         }
         let mut chunk = Vec::new();
-        let is_last = sender.take(&mut states[0], (chunk_bytes, FeatureVersion::LATEST), &mut chunk).unwrap().is_last;
+        let is_last = sender.take(&mut states[0], chunk_bytes, &mut chunk).unwrap().is_last;
         assert_eq!(states[1].install(&chunk, is_last), Ok(()));
         sent_bytes += chunk.len();
         is_last

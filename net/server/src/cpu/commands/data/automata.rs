@@ -2,7 +2,6 @@
 
 use quorate_engine::machine::automaton::MachineVerb;
 use quorate_engine::machine::command::{Command, Op};
-use quorate_engine::machine::extension::Extension;
 use quorate_resp::table::{CommandRow, public};
 
 use crate::context::pubsub::Kind;
@@ -22,7 +21,7 @@ fn show<'a>(command: &Command<'a>) -> Option<LogArgs<'a>> {
         Op::Hosted => "HOSTED",
         Op::Machine if verb == MachineVerb::Delete as u8 => return Some(vec![text("SM.DELETE"), key]),
         Op::Machine if verb == MachineVerb::Define as u8 => "SM.DEFINE",
-        Op::Machine if Extension::of(command).is_none() => "SM.APPLY",
+        Op::Machine if !command.is_extension() => "SM.APPLY",
         _ => return None,
     };
     Some(vec![text(name), key, command.value.into()])

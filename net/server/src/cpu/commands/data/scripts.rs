@@ -253,7 +253,7 @@ fn plan_eval(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError
         let subscribers = parts.subscribers().map(|node| if may_publish { node.summary(args) } else { Vec::new() });
         let wants_report = parts.scripting.is_tracking;
         let client = subscribers.as_deref().map(|subscribers| Client { wants_report, subscribers });
-        script.encode_for(client, route, request.args.skip(2).iter())
+        script.encode(client, route, request.args.skip(2).iter())
     };
     super::plan_one(&with_script(request.row, request.args, parts, encode)?, parts)
 }
