@@ -260,10 +260,6 @@ impl Settings {
         &self.machines
     }
 
-    pub(crate) fn application(&self) -> &Machines {
-        &self.machines
-    }
-
     /// Fits the short lease to the number of groups that a CPU starts with.
     pub(crate) fn with_group_count(self, group_count: usize) -> Self {
         Self { short_lease: ShortLease::new(group_count, self.read_lease), ..self }

@@ -1,7 +1,7 @@
 //! The consistent core, which decides the members and leader of every group.
 //!
 //! Replicas commit entries by counting acknowledgements, and the core decides whose acknowledgements count. It keeps a
-//! [`record::Record`] per group and sends configuration updates to the nodes as [`record::News`].
+//! [`record::Record`] per group and sends configuration updates to the nodes as [`record::ConfigUpdate`].
 //!
 //! Each module uses only those above it:
 //!
@@ -21,7 +21,6 @@ pub mod state;
 mod types;
 pub mod upgrade;
 
-pub use self::consensus as core;
 #[doc(hidden)]
 pub use self::policy::{balance, long_turns, retries, timing, tolerance};
 pub use self::policy::{detector, planner, rates};

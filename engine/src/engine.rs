@@ -56,7 +56,7 @@ use crate::base::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
 use crate::base::scheduler::{Job, Scheduler};
 use crate::base::time::{Instant, earlier};
 use crate::config::{ENTRY_OVERHEAD_BYTES, GroupConfig, LARGE_KEPT_BYTES, Settings};
-use crate::control::record::News;
+use crate::control::record::ConfigUpdate;
 use crate::group::cache::Cache;
 use crate::group::output::{OutputQueue, Outputs, Refusal};
 use crate::group::replication::fanout::Fanout;
@@ -110,11 +110,11 @@ pub enum Input<'a> {
     /// It takes bytes again.
     PeerReady(ReplicaId),
     /// A configuration update from the consistent core.
-    News {
+    ConfigUpdate {
         /// The group.
         group: GroupId,
         /// The update. It is ignored unless it is newer than the last one.
-        news: &'a News,
+        config_update: &'a ConfigUpdate,
     },
 }
 
@@ -212,7 +212,7 @@ impl Engine {
         }
         for active in first {
             engine.advance_feature_version(FeatureVersion::LATEST);
-            let update = News { version: 1, active, pending: None, learners: Vec::new() };
+            let update = ConfigUpdate { version: 1, active, pending: None, learners: Vec::new() };
             engine.handle_config_update(Instant(0), update.active.group, &update, false);
         }
         engine
@@ -257,7 +257,7 @@ impl Engine {
                 }
             }
             Input::PeerReady(peer) => self.on_peer_ready(peer),
-            Input::News { group, news } => self.handle_config_update(now, group, news, false),
+            Input::ConfigUpdate { group, config_update } => self.handle_config_update(now, group, config_update, false),
         }
         if !self.offers.is_empty() {
             self.review_offers(now, &input);
@@ -502,7 +502,9 @@ impl Engine {
         let positions = match input {
             Input::Request(Request { group, .. })
             | Input::Message(Envelope { group, .. })
-            | Input::News { group, .. } => self.position(*group).map_or(0..0, |position| position..position + 1),
+            | Input::ConfigUpdate { group, .. } => {
+                self.position(*group).map_or(0..0, |position| position..position + 1)
+            }
             Input::PeerConnected(_) | Input::PeerLost(_) | Input::PeerBusy(_) | Input::PeerReady(_) => {
                 0..self.groups.len()
             }
@@ -597,7 +599,7 @@ impl Engine {
     }
 
     #[cold]
-    fn handle_config_update(&mut self, now: Instant, group: GroupId, update: &News, is_closing: bool) {
+    fn handle_config_update(&mut self, now: Instant, group: GroupId, update: &ConfigUpdate, is_closing: bool) {
         let Some(position) = self.position(group) else { return };
         self.mark_dirty(position);
         // If there is no room and none can be made, an alarm comes back to it.

@@ -40,7 +40,7 @@ use crate::base::scheduler::Scheduler;
 use crate::base::slots::SlotRange;
 use crate::base::time::{Instant, earlier};
 use crate::config::{GroupConfig, Settings};
-use crate::control::record::News;
+use crate::control::record::ConfigUpdate;
 use crate::group::output::{Event, OutputQueue, Refusal, SmallMessage, Token};
 use crate::group::replication::fanout::Fanout;
 use crate::group::replication::links::Links;
@@ -263,7 +263,7 @@ impl Group {
         } else {
             Role::Follower(Box::default())
         };
-        let replica = Replica::new(owner, config.slots, settings.application());
+        let replica = Replica::new(owner, config.slots, settings.machines());
         Self {
             config,
             position,
@@ -459,7 +459,7 @@ impl Group {
         &mut self,
         shared: &mut Shared,
         now: Instant,
-        update: &News,
+        update: &ConfigUpdate,
         is_closing: bool,
     ) -> Result<(), LogFull> {
         self.record_epoch_at_start(shared, update);
@@ -517,7 +517,7 @@ impl Group {
 
     /// Ends a deposed leader's writes as unknown if the loss generation has risen or this replica has diverged.
     fn end_orphaned_writes(&mut self, shared: &mut Shared) {
-        let is_lost = self.update.get().is_some_and(|News { active, pending, .. }| {
+        let is_lost = self.update.get().is_some_and(|ConfigUpdate { active, pending, .. }| {
             let pending = pending.as_ref().map(|change| &change.config);
             [Some(active), pending].into_iter().flatten().any(|config| config.loss_gen > self.loss_gen)
         });

@@ -50,7 +50,7 @@ use crate::base::ids::{GroupId, LogIndex, NodeId, ReplicaId, Slot};
 use crate::base::scheduler::{Backlog, Job, Scheduler};
 use crate::base::slots::SlotMap;
 use crate::base::time::{Instant, earlier};
-use crate::control::update::GroupNews;
+use crate::control::update::GroupUpdate;
 use crate::engine::{Chores, ContainedPanic, Engine, Input};
 use crate::group::Level;
 use crate::group::output::Output;
@@ -186,7 +186,7 @@ impl<O: Copy> Shard<O> {
     }
 
     /// Enters a configuration update in the routing table. Returns the groups that it retires.
-    pub fn update_route(&mut self, now: Instant, group: GroupId, update: GroupNews) -> Vec<GroupId> {
+    pub fn update_route(&mut self, now: Instant, group: GroupId, update: GroupUpdate) -> Vec<GroupId> {
         self.pending.router.update(now, group, update, self.pending.own())
     }
 
@@ -195,7 +195,7 @@ impl<O: Copy> Shard<O> {
         self.name_sender(&*host);
         if let Some(update) = self.pending.router.table().get(group) {
             self.following.messages.on_reconfigured(host.now(), group);
-            let outputs = self.engine.handle_group_news(host.now(), group, update);
+            let outputs = self.engine.handle_group_update(host.now(), group, update);
             self.pending.perform(outputs, host);
         }
     }

@@ -436,7 +436,7 @@ fn a_readers_lease_is_capped_by_the_new_members() {
     let [leader, reader, next] = [1, 2, 6].map(NodeId);
     let mut cluster = start(8, 5, 3, config());
     cluster.change_members(G, &[1, 2, 6, 7, 8].map(NodeId));
-    [1, 3, 4, 5].map(NodeId).into_iter().for_each(|node| cluster.keep_news_from(node));
+    [1, 3, 4, 5].map(NodeId).into_iter().for_each(|node| cluster.withhold_updates(node));
     cluster.run_for(10);
     assert!(cluster.record(G).active().has_node(next), "the change is active");
     let others = [6, 7, 8].map(NodeId);
@@ -444,7 +444,7 @@ fn a_readers_lease_is_capped_by_the_new_members() {
     for one in others {
         others.into_iter().filter(|other| one < *other).for_each(|other| cluster.dial(one, other));
     }
-    cluster.keep_news_from(reader);
+    cluster.withhold_updates(reader);
     cluster.take_over(G, next);
     for _ in 0..30 {
         cluster.run_for(10);

@@ -11,13 +11,13 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quorate_engine::config::{Config, Placement};
-use quorate_engine::control::record::News;
+use quorate_engine::control::record::ConfigUpdate;
 use quorate_engine::engine::Engine;
 use quorate_engine::feed::{self, Batch, Cursor, Page, Query, Read, Request, Start, Step};
 use quorate_engine::ids::{CpuId, GroupId, Incarnation, NodeId, ReplicaId};
 use quorate_engine::machine::command::{Command, Op, push_item};
 use quorate_engine::output::{Output, Token};
-use quorate_engine::router::{Effect, GroupNews, Retry, Task};
+use quorate_engine::router::{Effect, GroupUpdate, Retry, Task};
 use quorate_engine::serving::{Changed, Host, KeyRules, Response, Shard, Source};
 use quorate_engine::slots::{SlotMap, slot_of};
 use quorate_engine::time::Instant;
@@ -68,8 +68,12 @@ fn shard(host: &mut Peers) -> Shard<()> {
     let mut shard = Shard::new(engine, Versions::new(""), map, KeyRules::default());
     for active in groups {
         let group = active.group;
-        let news = Arc::new(News { version: 1, active, pending: None, learners: Vec::new() });
-        shard.update_route(host.now, group, GroupNews { news, missing: Arc::new([]), is_closing: false, map: None });
+        let config_update = Arc::new(ConfigUpdate { version: 1, active, pending: None, learners: Vec::new() });
+        shard.update_route(
+            host.now,
+            group,
+            GroupUpdate { config_update, missing: Arc::new([]), is_closing: false, map: None },
+        );
     }
     shard.follow_changes(true);
     shard.end_turn(host, false);

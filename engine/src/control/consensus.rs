@@ -11,7 +11,7 @@
 //! connected nodes. All receive heartbeats, so a new leader immediately knows which nodes are silent.
 //!
 //! A core node is identified by its store. Stores are replaced, added and dropped in the next core configuration
-//! ([`Era`]). If a majority is lost, the core can be restored from one surviving store ([`Restoration`]).
+//! ([`CoreConfig`]). If a majority is lost, the core can be restored from one surviving store ([`Restoration`]).
 //!
 //! # Invariants
 //! - K1. Only decided entries are announced.
@@ -37,8 +37,8 @@
 //! # Requirements on the host
 //! - Deliver messages between two core nodes in order. After a possible loss, deliver nothing until both ends have been
 //!   notified of a new connection, and nothing from the old connection after that.
-//! - Exchange the stores' eras on connect and whenever they change.
-//! - Keep a node that lost its store, and thus its promises, out of the core until an era includes its new store.
+//! - Exchange the stores' configurations on connect and whenever they change.
+//! - Keep a node that lost its store, and thus its promises, out of the core until a core configuration includes its new store.
 //! - Pass in the local node's heartbeats like all others.
 //! - Bring each newly connected node up to date from [`Core::state`].
 
@@ -70,7 +70,7 @@ use self::backlog::Backlog;
 use self::backoff::Backoff;
 #[doc(hidden)]
 pub use self::buffered::{BatchWriter, BufferedStore};
-pub use self::configuration::{Era, EraId, EraStore, Pledge};
+pub use self::configuration::{CoreConfig, CoreConfigId, CoreStore, Pledge};
 #[cfg(feature = "testing")]
 pub(crate) use self::contents::Contents;
 pub use self::entry::{Entry, Image};
@@ -102,18 +102,18 @@ use crate::util::flat::{FlatMap, FlatSet};
 const PLANS_PER_ROUND: u32 = 4;
 
 /// One member of the consistent core, driven by its host through inputs, alarms and outputs.
-pub struct Core<S: EraStore> {
+pub struct Core<S: CoreStore> {
     settings: CoreSettings,
     store: S,
-    /// The version last passed to [`EraStore::require`].
+    /// The version last passed to [`CoreStore::require`].
     store_version: FeatureVersion,
-    era: Era,
-    /// Stores that peers have announced but that are not in this era.
+    core_config: CoreConfig,
+    /// Stores that peers have announced but that are not in this configuration.
     unknown_stores: FlatMap<NodeId, u64>,
     candidates: Candidates,
     consensus: Consensus<S>,
     gate: Gate,
-    /// What the first `applied` entries of the log of this era have led to.
+    /// What the first `applied` entries of the log of this configuration have led to.
     state: Option<State>,
     applied: usize,
     detector: Detector,
@@ -143,8 +143,8 @@ pub struct CoreSettings {
     pub me: NodeId,
     /// The core nodes: up to five, this one among them, each once.
     pub nodes: Vec<NodeId>,
-    /// The era in which its store is.
-    pub era: Era,
+    /// The configuration in which its store is.
+    pub core_config: CoreConfig,
     /// The bootstrap parameters, used if this node is the first leader. Must be equal on all core nodes.
     pub birth: Birth,
     /// How long a node is silent before it is suspected.
@@ -176,7 +176,7 @@ enum Role {
     Leader(Box<Leadership>),
     /// None any more: another store has taken the place of its own.
     Replaced,
-    /// None any more: the era has no store of its node.
+    /// None any more: the configuration has no store of its node.
     Demoted,
 }
 
@@ -190,17 +190,17 @@ impl CoreSettings {
     /// Returns the settings of a core node with the usual times: a change has twice the suspicion time, and a round of an
     /// election four fifteenths of it.
     #[must_use]
-    pub fn new(me: NodeId, era: Era, birth: Birth, suspicion: Duration) -> Self {
-        let nodes = era.stores.keys().copied().collect();
-        Self { me, nodes, era, birth, suspicion, patience: 2 * suspicion, round: suspicion * 4 / 15 }
+    pub fn new(me: NodeId, core_config: CoreConfig, birth: Birth, suspicion: Duration) -> Self {
+        let nodes = core_config.stores.keys().copied().collect();
+        Self { me, nodes, core_config, birth, suspicion, patience: 2 * suspicion, round: suspicion * 4 / 15 }
     }
 }
 
-impl<S: EraStore> Core<S> {
+impl<S: CoreStore> Core<S> {
     /// Starts a core node from the contents of its store.
     ///
     /// # Panics
-    /// If the core nodes are not up to five with this one among them, the era has no store for one of them, a round is of no
+    /// If the core nodes are not up to five with this one among them, the configuration has no store for one of them, a round is of no
     /// length, or the store fails.
     #[must_use]
     pub fn new(settings: CoreSettings, store: S, now: Instant) -> Self {
@@ -209,9 +209,9 @@ impl<S: EraStore> Core<S> {
         assert!(FlatSet::from_iter(nodes).len() == nodes.len() && nodes.iter().all(|node| node.0 > 0), "{nodes:?}");
         assert!(nanos(*round) > 0, "a round of no length");
         assert!(
-            nodes.iter().all(|node| settings.era.stores.contains_key(node)),
+            nodes.iter().all(|node| settings.core_config.stores.contains_key(node)),
             "{:?} of {nodes:?}",
-            settings.era.stores
+            settings.core_config.stores
         );
         let others = nodes.iter().copied().filter(|node| node != me).collect();
         let mut core = Self {
@@ -219,7 +219,7 @@ impl<S: EraStore> Core<S> {
             gate: Gate::default(),
             store,
             store_version: FeatureVersion::V1,
-            era: settings.era.clone(),
+            core_config: settings.core_config.clone(),
             unknown_stores: FlatMap::new(),
             candidates: Candidates::default(),
             detector: Detector::new(*suspicion, others),
@@ -256,7 +256,9 @@ impl<S: EraStore> Core<S> {
         }
         self.record_activity(&input, now);
         match input {
-            CoreInput::Message { from, era, message } if era == self.era.id() && self.is_acceptable(from, &message) => {
+            CoreInput::Message { from, core_config, message }
+                if core_config == self.core_config.id() && self.is_acceptable(from, &message) =>
+            {
                 let round = self.round();
                 if let Some(message) = self.gate.admit(*message) {
                     self.consensus.handle(message);
@@ -268,7 +270,7 @@ impl<S: EraStore> Core<S> {
             }
             CoreInput::Message { .. } => return,
             CoreInput::Standing { from, standing } => self.handle_store_status(from, standing),
-            CoreInput::Era { from, era } => self.handle_era(from, *era),
+            CoreInput::CoreConfig { from, core_config } => self.handle_config(from, *core_config),
             CoreInput::Connected(node) if self.is_peer(node) => self.on_connected(node),
             CoreInput::Connected(_) => return,
             CoreInput::Gone(replica) => self.handle_exit(replica, now),
@@ -287,7 +289,7 @@ impl<S: EraStore> Core<S> {
                     self.needs_planning |= self.detector.hear(&heartbeat, now);
                 }
                 let latest = state.stranger(heartbeat.from);
-                self.outputs.extend(latest.map(|latest| CoreOutput::Buried { latest }));
+                self.outputs.extend(latest.map(|latest| CoreOutput::Superseded { latest }));
                 return self.replace_exited_leader(now);
             }
         }
@@ -438,16 +440,16 @@ impl<S: EraStore> Core<S> {
     #[must_use]
     pub fn upgrade_step(&self) -> Option<Operation> {
         let state = self.state.as_ref().filter(|state| state.required_version() <= self.store_version)?;
-        (!self.role.has_left()).then(|| state.upgrade_step(self.settings.me, &self.era.stores))?
+        (!self.role.has_left()).then(|| state.upgrade_step(self.settings.me, &self.core_config.stores))?
     }
 
-    /// Returns the era in which its store is.
+    /// Returns the configuration in which its store is.
     #[must_use]
-    pub fn era(&self) -> &Era {
-        &self.era
+    pub fn core_config(&self) -> &CoreConfig {
+        &self.core_config
     }
 
-    /// Returns how many entries of the log of this era the state holds.
+    /// Returns how many entries of the log of this configuration the state holds.
     #[must_use]
     pub fn applied(&self) -> usize {
         self.applied
@@ -466,7 +468,7 @@ impl<S: EraStore> Core<S> {
     }
 
     /// Returns the last round of the consensus that this core node has promised to take part in: it grows with every election
-    /// of an era.
+    /// of a core configuration.
     #[must_use]
     pub fn round(&self) -> u32 {
         self.consensus.round()
@@ -501,7 +503,7 @@ impl<S: EraStore> Core<S> {
 }
 
 #[doc(hidden)]
-impl<S: EraStore> Core<BufferedStore<S>> {
+impl<S: CoreStore> Core<BufferedStore<S>> {
     /// Goes on with what has waited for the batch in flight, if that has ended. Returns whether it has.
     pub fn poll_store(&mut self, now: Instant) -> bool {
         let has_ended = self.store.try_finish(now);
@@ -518,14 +520,14 @@ impl<S: EraStore> Core<BufferedStore<S>> {
     }
 }
 
-impl<S: EraStore> fmt::Debug for Core<S> {
+impl<S: CoreStore> fmt::Debug for Core<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { settings, applied, era, .. } = self;
+        let Self { settings, applied, core_config, .. } = self;
         let (me, leader) = (settings.me, self.leader());
         f.debug_struct("Core")
             .field("me", &me)
             .field("leader", &leader)
-            .field("era", &era.number)
+            .field("era", &core_config.number)
             .field("applied", applied)
             .finish_non_exhaustive()
     }

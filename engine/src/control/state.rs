@@ -8,7 +8,7 @@
 //! A new node registers in the same way, unless it was removed or the cluster is full. The
 //! [`roster`](crate::control::types::roster) then decides placement.
 //!
-//! [`Decision::ReplaceStore`] or a change of voters ends a log, and the next [`Era`](crate::control::consensus::Era) continues from
+//! [`Decision::ReplaceStore`] or a change of voters ends a log, and the next [`CoreConfig`](crate::control::consensus::CoreConfig) continues from
 //! the resulting state. For recovery from a single store, see `restored`.
 //!
 //! # Invariants
@@ -47,9 +47,9 @@ use crate::control::types::journal::{Event, Journal};
 use crate::control::types::keyspace::Keyspace;
 use crate::control::types::operation::{Decision, Left, Outcome, Refusal};
 use crate::control::types::passwords::Passwords;
-use crate::control::types::record::{News, Record};
+use crate::control::types::record::{ConfigUpdate, Record};
 use crate::control::types::reserved::{Change, Write};
-use crate::control::types::roster::{NODES_MAX, Roster, Unwelcome};
+use crate::control::types::roster::{NODES_MAX, RegistrationError, Roster};
 use crate::protocol::partition::Origin;
 use crate::protocol::quorum::seal_quorum;
 use crate::quorum::QuorumConfig;
@@ -183,7 +183,7 @@ pub struct Applied {
     /// Whether the roster must be sent to the nodes again.
     pub has_roster_changed: bool,
     /// Placeholder incarnations that supersede those just declared dead.
-    pub buried: Vec<ReplicaId>,
+    pub superseded: Vec<ReplicaId>,
     /// How an operation ended.
     pub outcome: Option<Outcome>,
 }
@@ -293,9 +293,10 @@ impl State {
         let changed = self.versions().enumerate().filter(is_changed).map(|(_, (group, _))| group).collect();
         let nobodies =
             self.nodes.iter().filter(|(_, known)| known.holder == Holder::Nobody && known.incarnation > known_before);
-        let buried = nobodies.map(|(node, known)| ReplicaId { node: *node, incarnation: known.incarnation }).collect();
+        let superseded =
+            nobodies.map(|(node, known)| ReplicaId { node: *node, incarnation: known.incarnation }).collect();
         let has_roster_changed = self.roster.version() != roster_before;
-        Applied { changed, registered, has_roster_changed, buried, outcome }
+        Applied { changed, registered, has_roster_changed, superseded, outcome }
     }
 
     fn versions(&self) -> impl Iterator<Item = (GroupId, u64)> {
@@ -316,11 +317,11 @@ impl State {
         self.replaced
     }
 
-    /// Returns the initial state of the next era's log.
+    /// Returns the initial state of the next configuration's log.
     #[must_use]
     pub fn carried_over(&self) -> Self {
         let mut state = Self { replaced: None, ..self.clone() };
-        state.membership.begin_era();
+        state.membership.begin_config();
         state
     }
 
@@ -389,17 +390,17 @@ impl State {
 
     /// Returns why this registration would be refused, if it would.
     #[must_use]
-    pub fn unwelcome(&self, node: NodeId, is_cache: bool) -> Option<Unwelcome> {
+    pub fn registration_error(&self, node: NodeId, is_cache: bool) -> Option<RegistrationError> {
         if self.roster.removed().contains(&node) {
-            return Some(Unwelcome::Removed);
+            return Some(RegistrationError::Removed);
         }
         let is_founder = self.groups.is_empty() && self.birth.nodes.contains(&node);
         if is_cache && (is_founder || self.groups.iter().any(|group| group.nodes.contains(&node))) {
-            return Some(Unwelcome::Holds);
+            return Some(RegistrationError::Holds);
         }
         // The node limit never excludes an initial node.
         let is_known = self.nodes.contains_key(&node) || self.birth.nodes.contains(&node);
-        (!is_known && self.nodes.len() >= NODES_MAX).then_some(Unwelcome::Full)
+        (!is_known && self.nodes.len() >= NODES_MAX).then_some(RegistrationError::Full)
     }
 
     /// Returns how many groups a node leads and holds.
@@ -451,9 +452,9 @@ impl State {
 
     /// Returns a group's configuration update. An uncertain group has none until a salvage begins.
     #[must_use]
-    pub fn news(&self, group: GroupId) -> Option<News> {
+    pub fn config_update(&self, group: GroupId) -> Option<ConfigUpdate> {
         let is_announced = |record: &&Record| !record.is_uncertain() || record.pending().is_some();
-        self.group(group).filter(is_announced).map(Record::news)
+        self.group(group).filter(is_announced).map(Record::config_update)
     }
 
     /// Returns whether a group can get a leader without the incarnations that are known to be gone.

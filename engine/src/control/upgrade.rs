@@ -4,7 +4,7 @@
 //!
 //! 1. An operator requests the new version ([`UpgradeStatus::request`]).
 //! 2. Once every registered incarnation supports it, each core node marks its store so that older builds refuse to open it
-//!    ([`EraStore::require`](crate::control::consensus::EraStore::require)), and then confirms with the store's number.
+//!    ([`CoreStore::require`](crate::control::consensus::CoreStore::require)), and then confirms with the store's number.
 //! 3. Once every store of the core is confirmed, a core node logs the finalization. It is void if an older build has
 //!    registered meanwhile, and is proposed again when that node has been upgraded.
 //!

@@ -9,7 +9,7 @@ use crate::base::ids::{Epoch, GroupId, LogIndex};
 use crate::base::slots::SlotRange;
 use crate::base::time::Instant;
 use crate::config::GroupConfig;
-use crate::control::update::GroupNews;
+use crate::control::update::GroupUpdate;
 use crate::group::output::Outputs;
 use crate::group::{Group, Source};
 use crate::protocol::partition::{Origin, PartitionMap};
@@ -23,20 +23,20 @@ pub(super) struct Retired {
 }
 
 impl Engine {
-    /// As [`Input::News`], for a cluster whose groups may be split and merged.
+    /// As [`Input::ConfigUpdate`], for a cluster whose groups may be split and merged.
     ///
     /// Cost: a cutover looks once at each slot and record of its sources. A merge also looks at each key with a deadline, unless
     /// its source has the later clock.
     #[doc(hidden)]
-    pub fn handle_group_news(&mut self, now: Instant, group: GroupId, update: &GroupNews) -> Outputs<'_> {
+    pub fn handle_group_update(&mut self, now: Instant, group: GroupId, update: &GroupUpdate) -> Outputs<'_> {
         self.shared.outputs.recycle();
         if let Some(map) = update.map.as_ref().filter(|map| self.position(map.newest()).is_none()) {
             self.is_cutting_over = true;
             self.cut_over(now, map);
             self.is_cutting_over = false;
         }
-        self.handle_config_update(now, group, &update.news, update.is_closing);
-        self.review_offers(now, &Input::News { group, news: &update.news });
+        self.handle_config_update(now, group, &update.config_update, update.is_closing);
+        self.review_offers(now, &Input::ConfigUpdate { group, config_update: &update.config_update });
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }
 

@@ -203,14 +203,19 @@ mod tests {
     use crate::base::ids::{NodeId, Slot};
     use crate::base::slots::SlotMap;
     use crate::config::Config;
-    use crate::shard::router::{GroupNews, Router};
+    use crate::shard::router::{GroupUpdate, Router};
     use crate::testing::cluster::Cluster;
 
     const NODE: NodeId = NodeId(1);
 
     fn has_gap_at_start(cluster: &Cluster, group: GroupId) -> bool {
         let mut router = Router::<()>::new(NODE, SlotMap::new(1).expect("one partition"), Duration::from_secs(1), 1);
-        router.update(cluster.now(), group, GroupNews::of(cluster.core(), cluster.record(group).news()), None);
+        router.update(
+            cluster.now(),
+            group,
+            GroupUpdate::of(cluster.core(), cluster.record(group).config_update()),
+            None,
+        );
         let query = Query {
             prefix: Vec::new().into(),
             position: Position::at(Place::after(ChangeId::START)),

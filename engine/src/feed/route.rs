@@ -165,8 +165,8 @@ impl Route<'_> {
 
     /// Whether the replica of a live group has been in touch with its leader, or as a leader with its quorum.
     fn is_current(&self, group: GroupId) -> bool {
-        let (Some(news), own) = (self.table.news(group), self.own()) else { return false };
-        let config = &news.active;
+        let (Some(config_update), own) = (self.table.config_update(group), self.own()) else { return false };
+        let config = &config_update.active;
         let is_quorum = |is_reached: &dyn Fn(NodeId) -> bool| {
             let reached = config.members.iter().filter(|member| member.node == own || is_reached(member.node));
             reached.count() >= config.write_quorum
@@ -179,7 +179,7 @@ impl Route<'_> {
         } else if self.prefers_leader && self.hops.is_none() {
             false
         } else {
-            let mut leaders = news.pending.iter().map(|change| change.config.leader).chain([config.leader]);
+            let mut leaders = config_update.pending.iter().map(|change| change.config.leader).chain([config.leader]);
             // A follower that is cut off together with its leader would miss a failover.
             config.counts(self.engine.replica_id())
                 && self.engine.hears(group)
@@ -267,7 +267,7 @@ mod tests {
     use super::*;
     use crate::base::slots::SlotMap;
     use crate::config::Config;
-    use crate::shard::router::{GroupNews, Router};
+    use crate::shard::router::{GroupUpdate, Router};
     use crate::testing::cluster::Cluster;
 
     #[test]
@@ -277,7 +277,12 @@ mod tests {
         cluster.run_for(5);
         let (own, group) = (NodeId(1), GroupId(0));
         let mut router = Router::<()>::new(own, SlotMap::new(1).unwrap(), Duration::from_secs(1), 1);
-        router.update(cluster.now(), group, GroupNews::of(cluster.core(), cluster.record(group).news()), None);
+        router.update(
+            cluster.now(),
+            group,
+            GroupUpdate::of(cluster.core(), cluster.record(group).config_update()),
+            None,
+        );
         assert_eq!(router.table().leader(group), Some(own));
         let mut contacts = Contacts::default();
         for node in [2, 3] {

@@ -409,7 +409,7 @@ impl Group {
         if chunk.sequence == 0 && chunk.stream != StreamId::LIVE && !continues {
             self.follower_mut().drop_install(shared);
             let owner = u32::try_from(self.position).expect("checked when the group was made");
-            let application = shared.settings.application();
+            let application = shared.settings.machines();
             let replica = Replica::behind(owner, self.config.slots, application, chunk.base, chunk.time);
             let (stream, (overlap, assembly, inbox)) = (chunk.stream, Default::default());
             let copy = Copy { stream, next_sequence: 0, is_complete: false, replica, overlap, assembly, inbox };

@@ -126,8 +126,6 @@ pub(crate) struct Retained<'a> {
     pub(crate) lost_through: LogIndex,
     pub(crate) applied: LogIndex,
     pub(crate) seeded_at: Option<LogIndex>,
-    /// Always `None`: an engine that relays has never broadcast.
-    pub(crate) broadcast_through: Option<LogIndex>,
 }
 
 impl<'a> Retained<'a> {
@@ -138,7 +136,6 @@ impl<'a> Retained<'a> {
             lost_through: effects.outbox().lost_through().max(effects.unknown()),
             applied: applied.index,
             seeded_at: group.seeded_at(),
-            broadcast_through: None,
         })
     }
 }

@@ -3,7 +3,7 @@
 use super::{Group, Shared};
 use crate::base::ids::{EntryId, Epoch, LogIndex, NodeId, ReplicaId};
 use crate::config::Settings;
-use crate::control::record::News;
+use crate::control::record::ConfigUpdate;
 use crate::machine::versions::store::Store;
 
 /// What the engine knows about a group, as of now.
@@ -11,7 +11,7 @@ use crate::machine::versions::store::Store;
 pub(crate) struct Site<'a> {
     pub(crate) me: ReplicaId,
     pub(crate) settings: &'a Settings,
-    pub(crate) update: &'a News,
+    pub(crate) update: &'a ConfigUpdate,
     /// `None` while the replica is corrupt.
     pub(crate) store: Option<&'a Store>,
     pub(crate) applied: EntryId,

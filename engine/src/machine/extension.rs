@@ -46,6 +46,7 @@ use super::legacy::{
     UNWATCHED,
 };
 use crate::base::feature::FeatureVersion;
+use crate::base::planted;
 
 /// An encoded extension command, as the builders of the modules return it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -218,7 +219,8 @@ pub(crate) fn revision(command: &Command<'_>, version: FeatureVersion) -> Option
     let Opcode::Extension(..) = executed.opcode() else { return None };
     let marks = collection_marks(&executed).or_else(|| {
         let revised = if executed.descriptor().has_revision { REVISED } else { 0 };
-        let is_revised_again = version >= FeatureVersion::V7 && super::events::has_second_revision(&executed);
+        let may_revise_again = version >= FeatureVersion::V7 || planted::is(planted::common::FEATURE_GATE_DROPPED);
+        let is_revised_again = may_revise_again && super::events::has_second_revision(&executed);
         Some(revised | if is_revised_again { REVISED_AGAIN } else { 0 }).filter(|marks| *marks != 0)
     })?;
     let start = command.encoded_len() - executed.encoded_len();

@@ -4,7 +4,7 @@ use super::router::{Effect, Executor, Failure, Route, RoutingTable};
 use super::{Code, Failed};
 use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use crate::control::state::JUMP;
-use crate::control::update::GroupNews;
+use crate::control::update::GroupUpdate;
 
 const PANICKED: &str = "has panicked on node";
 
@@ -64,7 +64,7 @@ fn unreachable(table: &RoutingTable, ReplicaId { node: own, incarnation }: Repli
             "UNAVAILABLE the partition of group {group} is being split or merged, and node {own} has not heard the outcome; \
              retry, or after a core restore run `quorate core accept-loss --all`; see `quorate status`"
         ),
-        Route::Led(_) if table.get(group).is_some_and(GroupNews::is_cutover) => format!(
+        Route::Led(_) if table.get(group).is_some_and(GroupUpdate::is_cutover) => format!(
             "UNAVAILABLE group {group} is being split or merged, and the consistent core has not finished that; retry, or \
              see `quorate status`"
         ),

@@ -13,7 +13,7 @@ use crate::base::ids::{EntryId, GroupId, Incarnation, LogIndex, NodeId, ReplicaI
 use crate::base::slots::SlotMap;
 use crate::base::time::Instant;
 use crate::control::record::Ask;
-use crate::control::update::GroupNews;
+use crate::control::update::GroupUpdate;
 use crate::engine::Engine;
 use crate::group::output::{Event, Outcome, Output, Outputs, Refusal, Token};
 use crate::machine::answer::AnswerSink;
@@ -235,7 +235,7 @@ impl<O: Copy> Pending<O> {
                     }
                 }
                 Output::Ask { group, ask: ask @ Ask::Activate { .. } }
-                    if self.has_sink && self.router.table().get(group).is_some_and(GroupNews::is_cutover) =>
+                    if self.has_sink && self.router.table().get(group).is_some_and(GroupUpdate::is_cutover) =>
                 {
                     self.held.hold_activation(host.now(), group, ask);
                 }

@@ -63,7 +63,7 @@ pub use message::{Message, ReadRound};
 pub use reads::{Read, ReadQueue};
 pub use requests::{Executor, InFlight};
 pub use session::{Floor, Session};
-pub use table::{GroupNews, Route, RoutingTable};
+pub use table::{GroupUpdate, Route, RoutingTable};
 pub use task::{Effect, StoredTask, Task};
 
 /// How much longer than the leader a node waits before it gives up on a forwarded request.
@@ -194,7 +194,13 @@ impl<O: Copy> Router<O> {
 
     /// Updates the routing table; [`Router::unpark`] should follow. `own` is this incarnation, once it is registered.
     /// Returns the groups that are retired from now on.
-    pub fn update(&mut self, now: Instant, group: GroupId, update: GroupNews, own: Option<ReplicaId>) -> Vec<GroupId> {
+    pub fn update(
+        &mut self,
+        now: Instant,
+        group: GroupId,
+        update: GroupUpdate,
+        own: Option<ReplicaId>,
+    ) -> Vec<GroupId> {
         let retired = update.map.as_ref().map(|map| self.cut_over(now, map)).unwrap_or_default();
         let before = self.table.active(group).map(|config| config.leader);
         self.table.update(group, update, own, self.node);

@@ -62,7 +62,7 @@ use mail::{Mail, Mails};
 use process::{GROUP, Processes};
 use world::Tables;
 
-use crate::control::update::GroupNews;
+use crate::control::update::GroupUpdate;
 
 /// The transition system of one group, for a model checker to explore.
 #[derive(Debug)]
@@ -152,7 +152,8 @@ impl Model {
     pub fn has_cut_over(&self, world: &World) -> bool {
         let tables = self.tables();
         let core = tables.cores.get(world.core);
-        let is_last = core.news.iter().any(|news| news.map.is_some()) && core.news.len() == 1;
+        let is_last =
+            core.config_update.iter().any(|config_update| config_update.map.is_some()) && core.config_update.len() == 1;
         let mut views = world.processes.iter().map(|process| &tables.processes.get(*process).view);
         is_last && views.any(|view| view.group == core.group && view.line(view.commit).is_some())
     }
@@ -168,10 +169,13 @@ impl Model {
                 format!("{from:?} -> {to:?} in {group} at {epoch}: {}", message.brief())
             }
             Mail::Ask { from, group, ask } => format!("{from:?} -> core in {group}: {ask:?}"),
-            Mail::News(GroupNews { news, .. }) => {
+            Mail::ConfigUpdate(GroupUpdate { config_update, .. }) => {
                 let told = if let Action::Tell { node, .. } = action { *node } else { 0 };
-                let pending = news.pending.as_ref().map(|change| (change.kind, change.config.epoch));
-                format!("core -> {told} in {}: {} active, {pending:?} pending", news.active.group, news.active.epoch)
+                let pending = config_update.pending.as_ref().map(|change| (change.kind, change.config.epoch));
+                format!(
+                    "core -> {told} in {}: {} active, {pending:?} pending",
+                    config_update.active.group, config_update.active.epoch
+                )
             }
         }
     }

@@ -69,7 +69,7 @@ use crate::base::time::Instant;
 use crate::config::Placement;
 use crate::control::detector::Heartbeat;
 use crate::control::record::Ask;
-use crate::control::update::GroupNews;
+use crate::control::update::GroupUpdate;
 use crate::group::output::{Refusal, Token};
 use crate::machine::keys::kv::Crowding;
 use crate::protocol::topology::Topology;
@@ -322,10 +322,10 @@ enum Event {
         group: GroupId,
         ask: Ask,
     },
-    News {
+    ConfigUpdate {
         node: NodeId,
         group: GroupId,
-        news: GroupNews,
+        config_update: GroupUpdate,
     },
     Beat(ReplicaId, u64),
     Heard(Box<Heartbeat>),
@@ -333,7 +333,7 @@ enum Event {
     Gone(ReplicaId),
     CoreLooks,
     /// Notifies a node that all its incarnations before this unused one are declared dead.
-    Buried(ReplicaId),
+    Superseded(ReplicaId),
     OperatorLooks,
     /// A process polls its sink for changes to write to the database.
     SinkTurn(ReplicaId),
@@ -571,12 +571,14 @@ impl Sim {
             Event::Frame(carried) => self.arrive_frame(*carried),
             Event::Restart(node) => self.restart(node),
             Event::Ask { from, group, ask } => self.answer(from, group, ask),
-            Event::News { node, group, news } => self.deliver(node, Inbound::News((group, news))),
+            Event::ConfigUpdate { node, group, config_update } => {
+                self.deliver(node, Inbound::ConfigUpdate((group, config_update)))
+            }
             Event::Beat(run, number) => self.beat(run, number),
             Event::Heard(heartbeat) => self.hear(&heartbeat),
             Event::Gone(run) => self.hear_gone(run),
             Event::CoreLooks => self.plan_groups(),
-            Event::Buried(latest) => self.hear_buried(latest),
+            Event::Superseded(latest) => self.hear_superseded(latest),
             Event::OperatorLooks => self.look_for_losses(),
             Event::SinkTurn(run) => self.turn_sink(run),
             Event::SinkAsk { run, ask, back } => self.ask_database(run, &ask, back),

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use omnipaxos::ballot_leader_election::Ballot;
 use omnipaxos::storage::{StopSign, Storage, StorageOp, StorageResult};
 
-use crate::control::core::{BatchWriter, Contents, Entry, Era, EraStore, Image, Pledge};
+use crate::control::consensus::{BatchWriter, Contents, CoreConfig, CoreStore, Entry, Image, Pledge};
 
 /// An in-memory core store. Clones share their contents.
 #[derive(Clone, Debug, Default)]
@@ -16,7 +16,7 @@ pub struct MemoryStore(Rc<RefCell<Content>>);
 
 #[derive(Debug, Default)]
 struct Content {
-    era: Option<Era>,
+    core_config: Option<CoreConfig>,
     pledge: Option<Pledge>,
     paxos: Contents,
     /// The decided index as of the last write of another field.
@@ -27,8 +27,8 @@ struct Content {
 impl MemoryStore {
     /// Returns the stored core configuration.
     #[must_use]
-    pub fn era(&self) -> Option<Era> {
-        self.0.borrow().era.clone()
+    pub fn core_config(&self) -> Option<CoreConfig> {
+        self.0.borrow().core_config.clone()
     }
 
     /// Returns the restore to which the node has committed itself, if any.
@@ -119,13 +119,13 @@ impl Content {
     }
 }
 
-impl EraStore for MemoryStore {
-    fn begin_era(&mut self, era: &Era) {
+impl CoreStore for MemoryStore {
+    fn begin_config(&mut self, core_config: &CoreConfig) {
         let mut content = self.0.borrow_mut();
-        let base = usize::from(era.start.is_some());
-        let image = era.start.clone().map(|state| Image::State(Box::new(state)));
+        let base = usize::from(core_config.start.is_some());
+        let image = core_config.start.clone().map(|state| Image::State(Box::new(state)));
         *content = Content {
-            era: Some(era.clone()),
+            core_config: Some(core_config.clone()),
             paxos: Contents { compacted: base, decided: base, image, ..Contents::default() },
             decided_on_disk: base,
             writes: content.writes + 1,

@@ -5,7 +5,7 @@ mod rules;
 use quorate_engine::control::balance::Order;
 use quorate_engine::ids::EntryId;
 use quorate_engine::ids::{GroupId, NodeId, Slot};
-use quorate_engine::router::GroupNews;
+use quorate_engine::router::GroupUpdate;
 use quorate_engine::slots::slot_of;
 use quorate_engine::testing::cluster::Cluster;
 
@@ -80,7 +80,7 @@ fn a_core_that_is_restored_from_before_a_cutover_does_not_revive_the_source() {
     cluster.settle();
     writes.into_iter().for_each(|write| cluster.assert_done(write));
 
-    let map = GroupNews::of(cluster.core(), cluster.core().news(GroupId(1)).unwrap()).map.unwrap();
+    let map = GroupUpdate::of(cluster.core(), cluster.core().config_update(GroupId(1)).unwrap()).map.unwrap();
     cluster.restore_core(&before);
     cluster.order(&Order::Adopt((*map).clone()));
     [1, 2].into_iter().for_each(|group| cluster.accept_loss(GroupId(group), &[1, 2, 3].map(NodeId)));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_engine::config::Config;
 use quorate_engine::ids::NodeId;
-use quorate_engine::router::GroupNews;
+use quorate_engine::router::GroupUpdate;
 use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::topology::{Link, Topology};
 use quorate_engine::wal::Batch;
@@ -57,7 +57,7 @@ pub(crate) fn a_late_acknowledgement_confirms_no_read_that_arrived_after_its_lea
     cluster.end_turn(A);
     cluster.deliver_at_once(A, C);
     cluster.pause(A);
-    cluster.keep_news_from(A);
+    cluster.withhold_updates(A);
     cluster.take_over(G, B);
     cluster.run_for(300);
     cluster.write(b"x", b"2");
@@ -91,12 +91,13 @@ fn a_successor_gives_the_leader_five_round_trips_to_drain() {
     topology.record(B, [(A, link), (C, link)].into_iter().collect());
     cluster.engine_mut(B).set_topology(&topology);
     // A never learns of the handover, so it never yields.
-    cluster.keep_news_from(A);
-    cluster.keep_news_from(B);
+    cluster.withhold_updates(A);
+    cluster.withhold_updates(B);
     cluster.take_over(G, B);
-    let news = cluster.core().news(G).expect("it is formed");
-    let (update, now) = (GroupNews { is_closing: true, ..GroupNews::of(cluster.core(), news) }, cluster.now());
-    cluster.engine_mut(B).handle_group_news(now, G, &update).for_each(drop);
+    let config_update = cluster.core().config_update(G).expect("it is formed");
+    let (update, now) =
+        (GroupUpdate { is_closing: true, ..GroupUpdate::of(cluster.core(), config_update) }, cluster.now());
+    cluster.engine_mut(B).handle_group_update(now, G, &update).for_each(drop);
     cluster.run_for(840);
     assert_eq!(cluster.record(G).active().leader, A);
     cluster.run_for(500);

@@ -34,11 +34,11 @@ fn stop_for(cluster: &mut Cluster, seconds: u64, error_s: i64) {
     let stopped = NODES.map(|node| cluster.stop(node));
     cluster.tick(seconds * 1000);
     for (node, stopped) in NODES.into_iter().zip(stopped) {
-        cluster.keep_news_from(node);
+        cluster.withhold_updates(node);
         cluster.start_from(&stopped).expect("the log is intact");
         set_wall_clock(cluster, node, error_s);
     }
-    NODES.into_iter().for_each(|node| cluster.tell_news(node));
+    NODES.into_iter().for_each(|node| cluster.deliver_updates(node));
     cluster.settle();
 }
 
@@ -163,10 +163,10 @@ fn a_wrong_wall_clock_expires_nothing_right_after_a_copy_or_a_split() {
     for group in [G, GroupId(2)] {
         let mut cluster = three();
         cluster.crash(NODES[1]);
-        cluster.keep_news_from(NODES[1]);
+        cluster.withhold_updates(NODES[1]);
         cluster.restart(NODES[1]);
         set_wall_clock(&mut cluster, NODES[1], 3600);
-        cluster.tell_news(NODES[1]);
+        cluster.deliver_updates(NODES[1]);
         cluster.run_for(100);
         if group != G {
             cluster.split(G, Slot(8192));

@@ -19,7 +19,7 @@ fn written(adaptive: &[NodeId]) -> Cluster {
 /// Closes the leader's connections and replaces it, unknown to it. Returns how many milliseconds that takes.
 fn fail_over(cluster: &mut Cluster) -> u64 {
     cluster.isolate(A);
-    cluster.keep_news_from(A);
+    cluster.withhold_updates(A);
     cluster.take_over(G, B);
     let elapsed = (1..200).find(|_| {
         cluster.run_for(1);

@@ -24,12 +24,12 @@ fn a_removed_replica_is_freed_and_shows_the_sink_no_empty_state() {
 fn a_late_removal_does_not_erase_a_replica_that_was_added_again() {
     for is_updated in [false, true] {
         let mut cluster = three();
-        cluster.keep_news_from(C);
+        cluster.withhold_updates(C);
         cluster.change_members(G, &[A, B]);
         cluster.run_for(50);
         let removed = cluster.core().clone();
         if is_updated {
-            cluster.tell_news(C);
+            cluster.deliver_updates(C);
         }
         cluster.place(G, &[A, B, C]);
         cluster.run_for(500);
@@ -43,7 +43,7 @@ fn a_late_removal_does_not_erase_a_replica_that_was_added_again() {
         cluster.tell_late(C, &removed);
         cluster.crash(A);
         cluster.heal();
-        cluster.tell_news(C);
+        cluster.deliver_updates(C);
         cluster.take_over(G, B);
         cluster.run_for(500);
         assert_eq!(cluster.read(b"k"), "1", "updated: {is_updated}");
@@ -57,17 +57,17 @@ fn a_copy_that_arrives_after_its_move_is_cancelled_is_freed() {
     cluster.set(b"k", b"1");
     cluster.keep_learners();
     cluster.isolate(D);
-    cluster.keep_news_from(D);
+    cluster.withhold_updates(D);
     cluster.place(G, &[A, B, C, D]);
     cluster.run_for(50);
-    cluster.keep_news_from(A);
+    cluster.withhold_updates(A);
     cluster.place(G, &[A, B, C]);
-    cluster.tell_news(D);
+    cluster.deliver_updates(D);
     cluster.heal();
     cluster.run_for(500);
     assert!(cluster.engine(D).used_bytes() > 0, "the leader does not know that the move is cancelled");
 
-    cluster.tell_news(A);
+    cluster.deliver_updates(A);
     cluster.run_for(6_000);
     assert_eq!(cluster.engine(D).used_bytes(), 0);
     cluster.check();

@@ -254,12 +254,12 @@ fn a_resumed_node_that_holds_no_replica_needs_no_repair_after_a_panic() {
 fn a_split_passes_on_the_last_copy_if_a_panic_has_left_it_intact() {
     let (mut cluster, middle) = (containing(&[A]), Slot(4096));
     cluster.split(G, middle);
-    cluster.keep_news_from(A);
+    cluster.withhold_updates(A);
     cluster.run_for(100);
     assert_ne!(cluster.group_of(middle), G, "only the node does not know of the cutover yet");
     cluster.engine_mut(A).inject_panic(G, false);
     cluster.end_turn(A);
-    cluster.tell_news(A);
+    cluster.deliver_updates(A);
     cluster.run_for(1_000);
     for key in keys() {
         assert_eq!(cluster.read(&key), "value");

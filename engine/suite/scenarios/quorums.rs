@@ -75,7 +75,7 @@ fn a_read_sees_a_commit_that_most_replicas_lack() {
 #[test]
 fn r_below_w_still_needs_w_confirmations() {
     let mut cluster = with_old_value(5, 5, 4);
-    cluster.keep_news_from(A);
+    cluster.withhold_updates(A);
     [A, D, E].into_iter().for_each(|node| cluster.pause(node));
     cluster.take_over(G, B);
     cluster.settle();
@@ -119,12 +119,12 @@ fn reads_agree_on_a_minority_write_whether_a_takeover_adopts_or_cuts_it() {
 fn another_entry_at_its_index_does_not_acknowledge_a_write() {
     let mut cluster = with_old_value(5, 5, 3);
     let write = cluster.quorum_set(A, b"k", b"lost", WriteQuorum::Count(2));
-    cluster.keep_news_from(A);
+    cluster.withhold_updates(A);
     cluster.isolate(A);
     cluster.take_over(G, B);
     cluster.run_for(300);
     cluster.heal();
-    cluster.tell_news(A);
+    cluster.deliver_updates(A);
     cluster.run_for(300);
     let Some(End::Unknown(id)) = cluster.end(write) else { panic!("{}", cluster.told(write)) };
     assert!(cluster.status(A, G).applied >= id.index);

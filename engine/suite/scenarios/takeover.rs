@@ -56,7 +56,7 @@ fn one_update_can_both_form_a_group_and_change_it() {
     let settings = short_log(64).build().expect("valid settings");
     let mut engine = Engine::new(settings, me, vec![GroupConfig::undecided(G, slots)]);
     engine.set_containing(false);
-    let update = record.news();
+    let update = record.config_update();
     let now = Instant(1_000_000_000);
     let mut asks = Vec::new();
     let mut note = |output: Output<'_>| {
@@ -64,7 +64,7 @@ fn one_update_can_both_form_a_group_and_change_it() {
             asks.push(ask);
         }
     };
-    engine.handle(now, Input::News { group: G, news: &update }).for_each(&mut note);
+    engine.handle(now, Input::ConfigUpdate { group: G, config_update: &update }).for_each(&mut note);
     engine.end_turn(now).for_each(&mut note);
     assert_eq!(asks, [Ask::Activate { epoch: change }]);
 }
@@ -402,7 +402,7 @@ fn a_learner_outside_the_placement_is_not_promoted() {
     let mut cluster = three();
     cluster.restart(C);
     // Otherwise it would free the group, and not catch up.
-    cluster.keep_news_from(C);
+    cluster.withhold_updates(C);
     cluster.place(G, &[A, B]);
     for _ in 0..10 {
         cluster.set(b"x", b"1");

@@ -13,7 +13,7 @@ use omnipaxos::ballot_leader_election::Ballot;
 use omnipaxos::messages::Message;
 use omnipaxos::messages::ballot_leader_election::{BLEMessage, HeartbeatMsg, HeartbeatRequest};
 use omnipaxos::messages::sequence_paxos::{Compaction, PaxosMessage, PaxosMsg, Prepare};
-use quorate_engine::control::core::{CoreInput, CoreOutput, Entry, EraId};
+use quorate_engine::control::consensus::{CoreConfigId, CoreInput, CoreOutput, Entry};
 use quorate_engine::control::journal::{Event, Reason};
 use quorate_engine::control::state::{Command, Hope, State};
 use quorate_engine::ids::{GroupId, NodeId};
@@ -148,7 +148,7 @@ fn a_request_of_the_leader_or_a_closed_connection_ends_the_rest_at_once() {
     let (now, msg) = (Instant(stage.now), HeartbeatMsg::Request(HeartbeatRequest { round: 1 }));
     let message = Box::new(Message::BLE(BLEMessage { from: leader.0.into(), to: follower.0.into(), msg }));
     let core = stage.node_mut(follower).core.as_mut().expect("a core node");
-    core.handle(now, CoreInput::Message { from: leader, era: FIRST_ERA, message });
+    core.handle(now, CoreInput::Message { from: leader, core_config: FIRST_ERA, message });
     core.on_alarm(now);
     assert!(!core.is_resting());
 }
@@ -365,7 +365,7 @@ fn messages_with_a_wrong_sender_or_receiver_are_dropped() {
         ] {
             let now = Instant(stage.now);
             let core = stage.node_mut(A).core.as_mut().expect("a core node");
-            core.handle(now, CoreInput::Message { from, era: FIRST_ERA, message: Box::new(message.clone()) });
+            core.handle(now, CoreInput::Message { from, core_config: FIRST_ERA, message: Box::new(message.clone()) });
             core.handle(now, CoreInput::Connected(NodeId(9)));
             assert_eq!(core.drain_outputs().count(), 0, "{message:?}");
         }
@@ -383,7 +383,7 @@ fn no_reply_is_sent_to_an_unknown_node() {
     let message = Message::SequencePaxos(PaxosMessage { from: 2, to: 1, msg: PaxosMsg::Decide(decide) });
     let now = Instant(stage.now);
     let core = stage.node_mut(A).core.as_mut().expect("a core node");
-    core.handle(now, CoreInput::Message { from: B, era: FIRST_ERA, message: Box::new(message) });
+    core.handle(now, CoreInput::Message { from: B, core_config: FIRST_ERA, message: Box::new(message) });
     let sends = core.drain_outputs().filter(|output| matches!(output, CoreOutput::Send { .. }));
     assert_eq!(sends.count(), 0);
 }
@@ -454,4 +454,4 @@ fn inject_fault(stage: &mut Stage, nodes: &[NodeId]) {
 }
 
 const SEEDS: u64 = 300;
-const FIRST_ERA: EraId = EraId { number: 1, restored_from: 0 };
+const FIRST_ERA: CoreConfigId = CoreConfigId { number: 1, restored_from: 0 };

@@ -482,7 +482,7 @@ impl ConnectError {
                 RejectCode::WrongCluster
                     | RejectCode::WrongVersion
                     | RejectCode::WrongPassword
-                    | RejectCode::NoSuchDoor
+                    | RejectCode::WrongListener
                     | RejectCode::Malformed
             ),
             Self::Wire { source, .. } => matches!(source, DecodeError::Version { .. } | DecodeError::Magic { .. }),

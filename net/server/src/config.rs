@@ -56,7 +56,7 @@ pub use {
     keys::{CPUS_MAX, Kind, PORT_DISTANCE},
     nearest::nearest,
     settings::{Note, PeerSettings, SinkSettings},
-    types::{CpuPlan, DatabaseAddress, Door, Durability, Endpoint, Io, Poll, Secret, SinkMode},
+    types::{CpuPlan, DatabaseAddress, Durability, Endpoint, Io, ListenerName, Poll, Secret, SinkMode},
 };
 
 use file::FileLayer;

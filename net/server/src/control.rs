@@ -49,8 +49,8 @@ mod users;
 
 use std::sync::Arc;
 
-use quorate_engine::control::core::{Core, CoreInput};
-use quorate_engine::router::GroupNews;
+use quorate_engine::control::consensus::{Core, CoreInput};
+use quorate_engine::router::GroupUpdate;
 use quorate_engine::time::Instant;
 
 use crate::context::Shared;
@@ -107,7 +107,7 @@ pub(crate) struct Control {
     users: UserFeed,
     topology: TopologyFeed,
     /// The configuration updates that wait for the feature version to be raised, or for the cluster time.
-    held_updates: Vec<GroupNews>,
+    held_updates: Vec<GroupUpdate>,
 }
 
 /// What a node does for the others, mostly as a voter.

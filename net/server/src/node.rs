@@ -19,7 +19,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate_engine::control::core;
+use quorate_engine::control::consensus;
 use quorate_engine::control::state::{Birth as Layout, NONCE_HAS_SINK, State};
 use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::{CpuId, NodeId};
@@ -27,7 +27,7 @@ use quorate_engine::machine::custom::Machines;
 use thiserror::Error;
 
 use crate::admin;
-use crate::config::{DatabaseAddress, Door, Settings};
+use crate::config::{DatabaseAddress, ListenerName, Settings};
 use crate::context::Shared;
 use crate::context::bell::Wakeup;
 use crate::context::conflict::marker_path;
@@ -563,15 +563,15 @@ fn open_core(facts: &Facts, birth: Birth, recorded: Option<&[NodeId]>) -> Result
 /// Checks the configuration against the one that the cluster was created with. Core nodes with different member lists
 /// could form two cores.
 fn check_agreed(facts: &Facts, store: &Store) -> Result<(), StartError> {
-    let Some(era) = store.era() else { return Ok(()) };
+    let Some(core_config) = store.core_config() else { return Ok(()) };
     let list = |nodes: &mut dyn Iterator<Item = NodeId>| {
         let nodes: FlatSet<NodeId> = nodes.collect();
         nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     };
-    let state = core::known(store);
+    let state = consensus::known(store);
     let first_voters = state.as_ref().and_then(State::first_voters);
-    let agreed =
-        first_voters.map_or_else(|| list(&mut era.stores.keys().copied()), |first| list(&mut first.iter().copied()));
+    let agreed = first_voters
+        .map_or_else(|| list(&mut core_config.stores.keys().copied()), |first| list(&mut first.iter().copied()));
     let configured = list(&mut facts.settings.core_nodes().iter().copied());
     if agreed != configured {
         return Err(StartError::OtherCluster { what: "the nodes of the consistent core", agreed, configured });
@@ -603,7 +603,7 @@ fn open_store(facts: &Facts, usage: Use, voters: &[NodeId]) -> Result<Store, Sta
             Ok(store)
         }
         // An earlier start omitted `--create`. The store never joined a core, so it can still bootstrap one.
-        (Some(mut store), Use::Found) if store.era().is_none() && store.usage() == Use::Join => {
+        (Some(mut store), Use::Found) if store.core_config().is_none() && store.usage() == Use::Join => {
             store.set_usage(Use::Found);
             Ok(store)
         }
@@ -625,8 +625,8 @@ fn open_control(
     let settings = TransportSettings { connections_max, direct_reads_max: 0, ..TransportSettings::default() };
     let (mut transport, _) = transport::open(IoChoice::Mio, &settings)?;
     let listen = facts.settings.listen();
-    let unix = listen.unix_socket(Door::Peer, None).map(Address::Unix);
-    for address in [Address::Tcp(listen.base(Door::Peer))].into_iter().chain(unix) {
+    let unix = listen.unix_socket(ListenerName::Peer, None).map(Address::Unix);
+    for address in [Address::Tcp(listen.base(ListenerName::Peer))].into_iter().chain(unix) {
         let listener = binder
             .bind(|| transport.listen(&address, ListenOptions { remote: Remote::Node, ..ListenOptions::default() }));
         listener.map_err(|source| StartError::Listen { address: address.to_string(), key: "listen.peer", source })?;

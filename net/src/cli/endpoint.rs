@@ -13,7 +13,7 @@ use crate::client::Security;
 
 /// Which node to ask.
 #[derive(Debug, Args)]
-pub(crate) struct Door {
+pub(crate) struct ConnectArgs {
     /// RESP addresses of nodes in the cluster, tried in turn
     #[arg(long, value_name = "HOST:PORT[,..]", value_delimiter = ',', default_value = "127.0.0.1:7400")]
     connect: Vec<String>,
@@ -27,7 +27,7 @@ pub(crate) struct Door {
     identity: OnceLock<String>,
 }
 
-impl Door {
+impl ConnectArgs {
     /// Returns the address that has answered last, or else the first.
     #[must_use]
     pub(crate) fn address(&self) -> &str {
@@ -53,7 +53,7 @@ impl Door {
         self.open_for(TIMEOUT)
     }
 
-    /// Connects to the first node that answers, from [`Door::address`] on, for questions whose answers may take so long.
+    /// Connects to the first node that answers, from [`ConnectArgs::address`] on, for questions whose answers may take so long.
     ///
     /// # Errors
     /// See [`AskError`].

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use quorate_engine::flat::FlatMap;
 use quorate_server::report::{NodeStatus, Report};
 
-use super::endpoint::Door;
+use super::endpoint::ConnectArgs;
 use super::resp_client::{AskError, Asker};
 
 /// How long a node is not asked after it has let a request time out.
@@ -15,7 +15,7 @@ pub(super) struct Nodes<'a> {
     by_id: FlatMap<u16, Node<'a>>,
     /// The node that [`Nodes::ask_any`] has tried last.
     turn: u16,
-    endpoint: &'a Door,
+    endpoint: &'a ConnectArgs,
     timeout: Duration,
 }
 
@@ -23,13 +23,13 @@ pub(super) struct Node<'a> {
     address: String,
     asker: Option<Asker>,
     timed_out_at: Option<Instant>,
-    endpoint: &'a Door,
+    endpoint: &'a ConnectArgs,
     timeout: Duration,
 }
 
 impl<'a> Nodes<'a> {
     /// Learns the nodes from the one that `endpoint` names.
-    pub(super) fn open(endpoint: &'a Door, timeout: Duration) -> Result<Self, AskError> {
+    pub(super) fn open(endpoint: &'a ConnectArgs, timeout: Duration) -> Result<Self, AskError> {
         let asker = Some(endpoint.open_for(timeout)?);
         let mut first = Node { asker, ..Node::new(endpoint.address(), endpoint, timeout) };
         let report = first.ask(ask_node)?;
@@ -83,7 +83,7 @@ impl<'a> Nodes<'a> {
 }
 
 impl<'a> Node<'a> {
-    fn new(address: &str, endpoint: &'a Door, timeout: Duration) -> Self {
+    fn new(address: &str, endpoint: &'a ConnectArgs, timeout: Duration) -> Self {
         Self { address: address.to_owned(), asker: None, timed_out_at: None, endpoint, timeout }
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use quorate::config::KeyId;
 use quorate::config::print::{Origins, to_json, to_toml};
-use quorate::config::{Config, CpuPlan, Door, Flag, FlagTarget, Io, Poll, Settings, Sources};
+use quorate::config::{Config, CpuPlan, Flag, FlagTarget, Io, ListenerName, Poll, Settings, Sources};
 use quorate_engine::ids::{CpuId, NodeId};
 
 /// A complete configuration file.
@@ -96,7 +96,7 @@ fn the_documented_file_is_accepted() {
     assert_eq!(settings.limits().key_bytes_max, 64 << 10);
     assert_eq!(settings.limits().value_bytes_max, 1 << 20);
     assert_eq!(settings.node_ids(), [NodeId(1), NodeId(2), NodeId(3)]);
-    assert_eq!(settings.listen().of_cpu(Door::Resp, CpuId(0)).port(), 7401);
+    assert_eq!(settings.listen().of_cpu(ListenerName::Resp, CpuId(0)).port(), 7401);
     assert_eq!(settings.peers()[0].of_cpu(CpuId(0)).expect("there is a port").port(), 7621);
     assert_eq!(settings.peers()[1].resp.to_string(), "127.0.0.1:7440", "as far from its peer port as here");
     let notes: Vec<String> = settings.notes().iter().map(ToString::to_string).collect();
@@ -130,9 +130,9 @@ fn a_core_has_one_three_or_five_nodes() {
 fn defaults_are_loopback_memory_and_a_majority() {
     let settings = accepted(ALONE);
     assert_eq!(settings.node().data_dir, Path::new("quorate-1"));
-    assert!(Door::ALL.iter().all(|listener| settings.listen().base(*listener).ip().is_loopback()));
+    assert!(ListenerName::ALL.iter().all(|listener| settings.listen().base(*listener).ip().is_loopback()));
     assert_eq!(settings.cluster().write_quorum, 1);
-    assert_eq!(settings.listen().unix_socket(Door::Resp, None), None);
+    assert_eq!(settings.listen().unix_socket(ListenerName::Resp, None), None);
     assert!(settings.notes().is_empty());
 }
 
@@ -542,9 +542,9 @@ fn a_wrong_flag_is_a_usage_error() {
 fn unix_sockets_lie_in_one_directory() {
     let settings = accepted(&format!("{ALONE}[listen]\nunix = '/run/quorate'\n"));
     let socket = |listener, cpu| settings.listen().unix_socket(listener, cpu).map(|path| path.display().to_string());
-    assert_eq!(socket(Door::Peer, None).as_deref(), Some("/run/quorate/peer.sock"));
-    assert_eq!(socket(Door::Native, Some(CpuId(15))).as_deref(), Some("/run/quorate/native-15.sock"));
-    assert_eq!(socket(Door::Admin, None), None);
+    assert_eq!(socket(ListenerName::Peer, None).as_deref(), Some("/run/quorate/peer.sock"));
+    assert_eq!(socket(ListenerName::Native, Some(CpuId(15))).as_deref(), Some("/run/quorate/native-15.sock"));
+    assert_eq!(socket(ListenerName::Admin, None), None);
     let long = format!("[listen]\nunix = '/{}'\n", "x".repeat(92));
     assert!(refused_alone(&long).ends_with("expected a path of 1 to 92 bytes, in quotes"));
 }

@@ -4,15 +4,15 @@ use omnipaxos::messages::Message;
 
 use super::leading::Proposal;
 use super::paxos::Decided;
-use super::{Core, CoreOutput, Entry, EraStore, Image, Role};
+use super::{Core, CoreOutput, CoreStore, Entry, Image, Role};
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::time::Instant;
 use crate::control::state::{Command, Resumption, State};
 use crate::control::types::operation::Outcome;
 use crate::control::types::reserved::Change;
-use crate::control::types::roster::Unwelcome;
+use crate::control::types::roster::RegistrationError;
 
-impl<S: EraStore> Core<S> {
+impl<S: CoreStore> Core<S> {
     /// Applies new decisions, updates the role and queues outgoing messages.
     pub(super) fn advance(&mut self, now: Instant) {
         while let Some(vote) = self.gate.pop_incoming(self.store.durable_part()) {
@@ -46,7 +46,11 @@ impl<S: EraStore> Core<S> {
             // The receiver id may come from an invalid message, so drop anything not addressed to a peer.
             let to = u16::try_from(message.get_receiver()).map(NodeId).ok().filter(|to| self.is_peer(*to));
             if let Some(to) = to {
-                self.outputs.push_back(CoreOutput::Send { to, era: self.era.id(), message: Box::new(message) });
+                self.outputs.push_back(CoreOutput::Send {
+                    to,
+                    core_config: self.core_config.id(),
+                    message: Box::new(message),
+                });
             }
         }
     }
@@ -61,8 +65,8 @@ impl<S: EraStore> Core<S> {
                 Decided::Image(applied, image) => self.install(applied, image, now),
             }
         }
-        if let Some(next) = self.state.as_ref().and_then(|state| self.era.next(state)) {
-            self.begin_era(next);
+        if let Some(next) = self.state.as_ref().and_then(|state| self.core_config.next(state)) {
+            self.begin_config(next);
             self.apply_decided(now);
         }
     }
@@ -105,7 +109,7 @@ impl<S: EraStore> Core<S> {
             }
             Entry::Command { command: Command::Operate { caller, number, .. }, .. } => {
                 if let Some(Outcome::Removed { node }) = applied.outcome {
-                    self.outputs.push_back(CoreOutput::Unwelcome { node, why: Unwelcome::Removed });
+                    self.outputs.push_back(CoreOutput::Rejected { node, why: RegistrationError::Removed });
                 }
                 if let Some(outcome) = applied.outcome {
                     self.outputs.push_back(CoreOutput::Operated { to: *caller, number: *number, outcome });
@@ -124,7 +128,7 @@ impl<S: EraStore> Core<S> {
         if applied.has_roster_changed {
             self.outputs.push_back(CoreOutput::Roster);
         }
-        self.outputs.extend(applied.buried.into_iter().map(|latest| CoreOutput::Buried { latest }));
+        self.outputs.extend(applied.superseded.into_iter().map(|latest| CoreOutput::Superseded { latest }));
         if let Role::Leader(leadership) = &mut self.role {
             for proposal in &decided {
                 leadership.proposed.remove(proposal);
@@ -156,7 +160,8 @@ impl<S: EraStore> Core<S> {
     fn announce(&mut self, groups: Vec<GroupId>, now: Instant) {
         let Some(state) = &self.state else { return };
         self.backoff.record_changes(now, state, groups.len());
-        let news = groups.into_iter().filter_map(|group| Some((group, state.news(group)?)));
-        self.outputs.extend(news.map(|(group, news)| CoreOutput::News { group, news }));
+        let config_update = groups.into_iter().filter_map(|group| Some((group, state.config_update(group)?)));
+        self.outputs
+            .extend(config_update.map(|(group, config_update)| CoreOutput::ConfigUpdate { group, config_update }));
     }
 }

@@ -29,7 +29,7 @@ impl Backlog {
         let kept_len = match &input {
             _ if planted::is(planted::UNDAMPED_RECOVERY) => 0,
             CoreInput::Message { message, .. } if matches!(**message, Message::SequencePaxos(_)) => MESSAGES_MAX,
-            CoreInput::Connected(_) | CoreInput::Standing { .. } | CoreInput::Era { .. } => 0,
+            CoreInput::Connected(_) | CoreInput::Standing { .. } | CoreInput::CoreConfig { .. } => 0,
             CoreInput::Message { .. }
             | CoreInput::Heartbeat(_)
             | CoreInput::Gone(_)
@@ -57,10 +57,10 @@ mod tests {
 
     use super::*;
     use crate::base::ids::NodeId;
-    use crate::control::consensus::{Entry, EraId};
+    use crate::control::consensus::{CoreConfigId, Entry};
 
     fn input(message: Message<Entry>) -> CoreInput {
-        CoreInput::Message { from: NodeId(2), era: EraId::default(), message: Box::new(message) }
+        CoreInput::Message { from: NodeId(2), core_config: CoreConfigId::default(), message: Box::new(message) }
     }
 
     fn log_message(number: usize) -> CoreInput {

@@ -1,7 +1,7 @@
 //! A store that answers from memory and writes in the background, so that a core node does not stop for its disk.
 //!
 //! One batch is in flight at a time, and the writes made meanwhile form the next. Batches are atomic, so a crash leaves a
-//! prefix of the writes. `gate` holds back what depends on the rest. A new era or feature version is still written before the
+//! prefix of the writes. `gate` holds back what depends on the rest. A new configuration or feature version is still written before the
 //! call returns.
 //!
 //! # Time and units
@@ -18,7 +18,7 @@ use std::rc::Rc;
 use omnipaxos::ballot_leader_election::Ballot;
 use omnipaxos::storage::{StopSign, Storage, StorageOp, StorageResult};
 
-use super::configuration::{Era, EraStore};
+use super::configuration::{CoreConfig, CoreStore};
 use super::contents::Contents;
 use super::entry::{Entry, Image};
 use super::gate::Durable;
@@ -68,7 +68,7 @@ struct Buffer {
     took: [Duration; 2],
 }
 
-impl<S: EraStore> BufferedStore<S> {
+impl<S: CoreStore> BufferedStore<S> {
     /// Reads a store into memory.
     ///
     /// # Panics
@@ -173,10 +173,10 @@ impl Drop for Buffer {
     }
 }
 
-impl<S: EraStore> EraStore for BufferedStore<S> {
-    fn begin_era(&mut self, era: &Era) {
+impl<S: CoreStore> CoreStore for BufferedStore<S> {
+    fn begin_config(&mut self, core_config: &CoreConfig) {
         drop(self.buffer.borrow_mut().drain());
-        self.store.begin_era(era);
+        self.store.begin_config(core_config);
         self.load();
     }
 
@@ -193,7 +193,7 @@ impl<S: EraStore> EraStore for BufferedStore<S> {
     }
 }
 
-impl<S: EraStore> Storage<Entry> for BufferedStore<S> {
+impl<S: CoreStore> Storage<Entry> for BufferedStore<S> {
     fn write_atomically(&mut self, ops: Vec<StorageOp<Entry>>) -> StorageResult<()> {
         let buffer = &mut *self.buffer.borrow_mut();
         if buffer.durable.is_none() {

@@ -1,27 +1,27 @@
-//! Core configurations (*eras*): which stores vote, and how they change.
+//! Core configurations: which stores vote, and how they change.
 //!
 //! A core node that lost its store has forgotten its promises. If it voted again under the same identity, a majority
 //! could form that is unaware of an earlier decision. The core's members are therefore *stores*, each identified by a
 //! random number chosen at creation, and a lost store can only be replaced. The replacement is an ordinary decision
-//! that ends the era:
+//! that ends the configuration:
 //!
 //! ```text
-//! era 1: stores 11 22 33   birth, ..., ..., replace 33 by 34 | what comes behind is void
-//! era 2: stores 11 22 34   the state that era 1 led to, ..., ...
+//! configuration 1: stores 11 22 33   birth, ..., ..., replace 33 by 34 | what comes behind is void
+//! configuration 2: stores 11 22 34   the state that configuration 1 led to, ..., ...
 //! ```
 //!
-//! A [change of voters](crate::control::types::voters) ends an era in the same way.
+//! A [change of voters](crate::control::types::voters) ends a core configuration in the same way.
 //!
-//! Each era has its own log, which starts from the previous era's final state and has no promises. A node enters an era
-//! when it applies the end of the previous one, or when a peer announces it, and never participates in the old era
-//! again. Messages carry their era and count only in it.
+//! Each configuration has its own log, which starts from the previous configuration's final state and has no promises. A node enters a core configuration
+//! when it applies the end of the previous one, or when a peer announces it, and never participates in the old configuration
+//! again. Messages carry their configuration and count only in it.
 //!
 //! # Why this is safe
-//! An era's end is decided by a majority of its own stores, so all nodes agree on the next era's stores, state and
-//! number. Every store enters that era with an empty log and no promises, so the new one has nothing to have forgotten.
-//! The replaced store need not be gone: its votes count only in the old era, where decisions after the end are void. No
-//! store enters an era twice, because it records the era atomically, and a node that loses that record returns with a
-//! store number that the era does not include.
+//! A core configuration's end is decided by a majority of its own stores, so all nodes agree on the next configuration's stores, state and
+//! number. Every store enters that configuration with an empty log and no promises, so the new one has nothing to have forgotten.
+//! The replaced store need not be gone: its votes count only in the old configuration, where decisions after the end are void. No
+//! store enters a core configuration twice, because it records the configuration atomically, and a node that loses that record returns with a
+//! store number that the configuration does not include.
 //!
 //! With five core nodes it would be unsafe to add the new store to the same log. A candidate could hold the lost
 //! store's promise for a later round, complete its quorum with a node that knows nothing after the replacement, and
@@ -47,24 +47,24 @@ use crate::util::cold::ColdCollect;
 
 /// A configuration of the core: its voting stores and the state from which its log starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "EraParts")]
-pub struct Era {
+#[serde(try_from = "CoreConfigParts")]
+pub struct CoreConfig {
     /// From 1; 0 is before all of them.
     pub number: u32,
     /// The number of the store of each core node.
     pub stores: BTreeMap<NodeId, u64>,
-    /// The initial state, or `None` for the first era.
+    /// The initial state, or `None` for the first configuration.
     pub start: Option<State>,
     /// The numbers of the stores from which the core was restored, in this order; see [`Restoration`](super::Restoration).
     pub restored_from: Vec<u64>,
-    /// The cluster's identity, if an earlier era has settled it.
+    /// The cluster's identity, if an earlier configuration has settled it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub identity: Option<ClusterIdentity>,
 }
 
-/// Identifies an era.
+/// Identifies a core configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct EraId {
+pub struct CoreConfigId {
     /// Its number.
     pub number: u32,
     /// The number of the store from which the core was restored last; 0 if it never was.
@@ -81,10 +81,10 @@ pub struct Pledge {
 }
 
 /// A store of a core node. Clones are the same store.
-pub trait EraStore: Storage<Entry> + Clone {
-    /// Atomically and durably begins an era, discarding earlier promises and entries. The new log holds a decided
-    /// snapshot of [`Era::start`], or is empty if there is none.
-    fn begin_era(&mut self, era: &Era);
+pub trait CoreStore: Storage<Entry> + Clone {
+    /// Atomically and durably begins a core configuration, discarding earlier promises and entries. The new log holds a decided
+    /// snapshot of [`CoreConfig::start`], or is empty if there is none.
+    fn begin_config(&mut self, core_config: &CoreConfig);
 
     /// Durably marks the store so that builds below `version` refuse to open it. The default, for stores that do not
     /// outlive their process, does nothing.
@@ -103,14 +103,14 @@ pub trait EraStore: Storage<Entry> + Clone {
     }
 }
 
-impl Era {
-    /// The first era, of a core that has agreed on nothing yet.
+impl CoreConfig {
+    /// The first configuration, of a core that has agreed on nothing yet.
     #[must_use]
     pub fn first(stores: BTreeMap<NodeId, u64>) -> Self {
         Self { number: 1, stores, start: None, restored_from: Vec::new(), identity: None }
     }
 
-    /// Returns the era that follows, if a state ends this one.
+    /// Returns the configuration that follows, if a state ends this one.
     #[must_use]
     pub fn next(&self, end: &State) -> Option<Self> {
         let stores = match end.replaced() {
@@ -127,19 +127,19 @@ impl Era {
         })
     }
 
-    /// Returns the era's id.
+    /// Returns the configuration's id.
     #[must_use]
-    pub fn id(&self) -> EraId {
-        EraId { number: self.number, restored_from: self.restored_from.last().copied().unwrap_or_default() }
+    pub fn id(&self) -> CoreConfigId {
+        CoreConfigId { number: self.number, restored_from: self.restored_from.last().copied().unwrap_or_default() }
     }
 
-    /// Whether this era descends from `earlier`. One that was restored from a different store does not.
+    /// Whether this configuration descends from `earlier`. One that was restored from a different store does not.
     #[must_use]
     pub fn follows(&self, earlier: &Self) -> bool {
         self.number > earlier.number && self.restored_from.starts_with(&earlier.restored_from)
     }
 
-    /// Whether a blank store may join this era. A pledged store may join only if the era descends from the restore that
+    /// Whether a blank store may join this configuration. A pledged store may join only if the configuration descends from the restore that
     /// it pledged to, or if there has been no restore since the pledge.
     #[must_use]
     pub fn admits(&self, node: NodeId, store: u64, pledge: Option<Pledge>) -> bool {
@@ -157,23 +157,24 @@ impl Era {
 impl Founding {
     /// Returns the founding of the cluster whose core has this configuration, and has reached `state` in it.
     #[must_use]
-    pub fn of(era: &Era, state: Option<&State>) -> Self {
-        let founding = Self::new(era.number, era.stores.values().copied().collect()).or_identity(era.identity);
+    pub fn of(core_config: &CoreConfig, state: Option<&State>) -> Self {
+        let founding = Self::new(core_config.number, core_config.stores.values().copied().collect())
+            .or_identity(core_config.identity);
         let is_due = state.is_some_and(|state| state.feature_version() >= FeatureVersion::V7);
         let identity = is_due.then(|| founding.expected_identity());
         founding.or_identity(identity)
     }
 }
 
-impl fmt::Display for EraId {
+impl fmt::Display for CoreConfigId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.number, f)
     }
 }
 
-/// An era as it is read, from a wire or a file.
+/// A core configuration as it is read, from a wire or a file.
 #[derive(Deserialize)]
-struct EraParts {
+struct CoreConfigParts {
     number: u32,
     stores: BTreeMap<NodeId, u64>,
     start: Option<State>,
@@ -181,12 +182,12 @@ struct EraParts {
     identity: Option<ClusterIdentity>,
 }
 
-impl TryFrom<EraParts> for Era {
+impl TryFrom<CoreConfigParts> for CoreConfig {
     type Error = &'static str;
 
-    fn try_from(parts: EraParts) -> Result<Self, Self::Error> {
-        let EraParts { number, stores, start, restored_from, identity } = parts;
-        // A later era without an initial state would bootstrap a second cluster.
+    fn try_from(parts: CoreConfigParts) -> Result<Self, Self::Error> {
+        let CoreConfigParts { number, stores, start, restored_from, identity } = parts;
+        // A later configuration without an initial state would bootstrap a second cluster.
         let is_begun = match &start {
             None => number == 1 && restored_from.is_empty(),
             Some(state) => number > 1 && state.replaced().is_none() && state.next_stores().is_none(),
@@ -212,8 +213,8 @@ mod tests {
         State::new(Birth { slots: SlotMap::new(2).expect("in range"), nodes, replicas: 3, write_quorum: 2 })
     }
 
-    fn first() -> Era {
-        Era::first((1..=3).map(|node| (NodeId(node), u64::from(node))).collect())
+    fn first() -> CoreConfig {
+        CoreConfig::first((1..=3).map(|node| (NodeId(node), u64::from(node))).collect())
     }
 
     fn replace(by: ReplicaId, node: u16, store: u64) -> Command {
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn an_era_ends_with_a_replaced_store_and_what_comes_behind_is_void() {
+    fn a_configuration_ends_with_a_replaced_store_and_what_comes_behind_is_void() {
         let mut state = state();
         let registered = state.apply(&Command::Register { node: NodeId(1), nonce: 7, is_cache: false }).registered;
         let by = registered.expect("a registration");
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn an_era_that_begins_with_something_else_is_refused() {
+    fn a_configuration_that_begins_with_something_else_is_refused() {
         let mut ended = state();
         let by = ended
             .apply(&Command::Register { node: NodeId(1), nonce: 7, is_cache: false })
@@ -257,8 +258,8 @@ mod tests {
             (1, Some(state()), false),
             (2, Some(ended), false),
         ] {
-            let text = serde_json::to_string(&Era { number, start, ..first.clone() }).expect("plain data");
-            assert_eq!(serde_json::from_str::<Era>(&text).is_ok(), is_right, "{text}");
+            let text = serde_json::to_string(&CoreConfig { number, start, ..first.clone() }).expect("plain data");
+            assert_eq!(serde_json::from_str::<CoreConfig>(&text).is_ok(), is_right, "{text}");
         }
     }
 }

@@ -5,7 +5,7 @@ use omnipaxos::storage::{StopSign, Storage, StorageOp, StorageResult};
 
 use super::entry::{Entry, Image};
 
-/// The promises and the log of one era.
+/// The promises and the log of one configuration.
 #[derive(Debug, Default)]
 pub(crate) struct Contents {
     pub(crate) promise: Option<Ballot>,

@@ -34,7 +34,7 @@ impl storage::Entry for Entry {
 }
 
 impl Entry {
-    /// Returns the version for which a store must be [marked](super::EraStore::require) before it holds this entry, if any.
+    /// Returns the version for which a store must be [marked](super::CoreStore::require) before it holds this entry, if any.
     #[must_use]
     pub fn required_version(&self) -> Option<FeatureVersion> {
         if let Self::Command { command: Command::Raise { version }, .. } = self { Some(*version) } else { None }

@@ -12,7 +12,7 @@ use core::time::Duration;
 
 use super::leading::{Leadership, Proposal};
 use super::rest::Rest;
-use super::{Core, EraStore};
+use super::{Core, CoreStore};
 use crate::base::ids::{NodeId, ReplicaId};
 use crate::base::time::Instant;
 
@@ -23,7 +23,7 @@ const ELECTION_ROUNDS: u32 = 4;
 /// rounds that follow decide the election.
 const SHORT_ROUNDS_PER_ROUND: u32 = 8;
 
-impl<S: EraStore> Core<S> {
+impl<S: CoreStore> Core<S> {
     pub(super) fn handle_exit(&mut self, replica: ReplicaId, now: Instant) {
         self.detector.gone(replica, now);
         self.needs_planning = true;

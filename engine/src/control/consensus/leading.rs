@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::requests::Read;
-use super::{Core, CoreSettings, Entry, EraStore, Role};
+use super::{Core, CoreSettings, CoreStore, Entry, Role};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::time::Instant;
@@ -51,7 +51,7 @@ pub(super) enum Proposal {
     Observation,
 }
 
-impl<S: EraStore> Core<S> {
+impl<S: CoreStore> Core<S> {
     pub(super) fn advance_role(&mut self, now: Instant) {
         match (self.consensus.leads(), &self.role) {
             (_, Role::Replaced | Role::Demoted) => (),

@@ -12,7 +12,7 @@
 
 use core::time::Duration;
 
-use super::{Core, EraStore, Role};
+use super::{Core, CoreStore, Role};
 use crate::base::ids::NodeId;
 use crate::base::time::Instant;
 use crate::control::policy::timing::Timing;
@@ -37,7 +37,7 @@ pub(super) struct Network {
     better_since: Option<(u32, Instant)>,
 }
 
-impl<S: EraStore> Core<S> {
+impl<S: CoreStore> Core<S> {
     /// Takes what the nodes have measured of the network. To be called whenever that changes.
     #[doc(hidden)]
     pub fn set_topology(&mut self, topology: &Topology, now: Instant) {

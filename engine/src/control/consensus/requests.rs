@@ -4,7 +4,7 @@
 
 use super::leading::Proposal;
 use super::voting::Ruling;
-use super::{Core, CoreOutput, EraStore, ReplaceError, Role};
+use super::{Core, CoreOutput, CoreStore, ReplaceError, Role};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::time::Instant;
@@ -26,7 +26,7 @@ pub(super) struct Read {
     key: String,
 }
 
-impl<S: EraStore> Core<S> {
+impl<S: CoreStore> Core<S> {
     /// As [`CoreInput::Register`](super::CoreInput::Register), for a process that has loaded a write-ahead log.
     #[doc(hidden)]
     pub fn handle_resumption(&mut self, now: Instant, resumption: Resumption) {
@@ -47,8 +47,8 @@ impl<S: EraStore> Core<S> {
         }
         if let Some(replica) = state.registered(node, nonce) {
             self.outputs.push_back(CoreOutput::Registered { run: replica, nonce });
-        } else if let Some(why) = state.unwelcome(node, is_cache) {
-            self.outputs.push_back(CoreOutput::Unwelcome { node, why });
+        } else if let Some(why) = state.registration_error(node, is_cache) {
+            self.outputs.push_back(CoreOutput::Rejected { node, why });
         } else if resumption.is_some_and(|it| it.saved == Saved::Acknowledged) && self.detector.is_heard(node, now) {
             // The log may be a copy of one that a running process still writes.
         } else if leadership.proposed.insert(Proposal::Registration(node, nonce)) {
@@ -94,8 +94,10 @@ impl<S: EraStore> Core<S> {
         let waiting = core::mem::take(&mut leadership.activations).into_values();
         let (due, over): (Vec<Activation>, Vec<Activation>) = waiting.partition(|activation| state.is_due(*activation));
         // Resend the outcome, in case the earlier update was lost.
-        let news = over.iter().filter_map(|Activation { group, .. }| Some((*group, state.news(*group)?)));
-        self.outputs.extend(news.map(|(group, news)| CoreOutput::News { group, news }));
+        let config_update =
+            over.iter().filter_map(|Activation { group, .. }| Some((*group, state.config_update(*group)?)));
+        self.outputs
+            .extend(config_update.map(|(group, config_update)| CoreOutput::ConfigUpdate { group, config_update }));
         if !due.is_empty() {
             leadership.proposed.insert(Proposal::Activations);
             self.consensus.propose(self.wall.stamp(now, Command::Activate(due)));
@@ -147,7 +149,7 @@ impl<S: EraStore> Core<S> {
                 let outcome = Outcome::Draining(state.left(node));
                 return self.follow(now, (from, number), Ruling::Answer(outcome));
             }
-            Operation::Announce(listeners) if state.roster().doors().get(&from.node) == Some(&listeners) => {
+            Operation::Announce(listeners) if state.roster().listeners().get(&from.node) == Some(&listeners) => {
                 return self.follow(now, (from, number), Ruling::Answer(Outcome::Announced));
             }
             Operation::Announce(listeners) => Ok(Decision::Announce(listeners)),
@@ -205,7 +207,7 @@ impl<S: EraStore> Core<S> {
 }
 
 /// Returns the number of the store that can take the place of the one that a core node has lost. `unknown_stores`: what core nodes have
-/// shown that the era does not name.
+/// shown that the configuration does not name.
 fn replacement(nodes: &[NodeId], unknown_stores: &FlatMap<NodeId, u64>, node: NodeId) -> Result<u64, ReplaceError> {
     if !nodes.contains(&node) {
         return Err(ReplaceError::NoCoreNode { node, nodes: nodes.to_vec() });

@@ -12,7 +12,7 @@ use core::time::Duration;
 use omnipaxos::messages::Message;
 use omnipaxos::messages::ballot_leader_election::{BLEMessage, HeartbeatMsg};
 
-use super::{Core, CoreInput, EraStore};
+use super::{Core, CoreInput, CoreStore};
 use crate::base::ids::NodeId;
 use crate::base::time::{Instant, nanos};
 
@@ -39,7 +39,7 @@ impl Rest {
     }
 }
 
-impl<S: EraStore> Core<S> {
+impl<S: CoreStore> Core<S> {
     /// Whether the log, the leader and the connections between voters have been unchanged for a while.
     #[doc(hidden)]
     #[must_use]
@@ -83,7 +83,10 @@ impl<S: EraStore> Core<S> {
                 Message::BLE(_) => {}
                 Message::SequencePaxos(_) => self.rest.interrupt(),
             },
-            CoreInput::Standing { .. } | CoreInput::Era { .. } | CoreInput::Connected(_) | CoreInput::Gone(_) => {
+            CoreInput::Standing { .. }
+            | CoreInput::CoreConfig { .. }
+            | CoreInput::Connected(_)
+            | CoreInput::Gone(_) => {
                 self.rest.interrupt();
             }
             CoreInput::Register { .. }

@@ -6,21 +6,21 @@
 //!
 //! ```text
 //! 1  The restoring node announces itself. Each blank store writes a permanent pledge to it to disk.
-//! 2  Once all have pledged, it builds a new era (core configuration) from the announced stores. The era has a much
+//! 2  Once all have pledged, it builds a new configuration (core configuration) from the announced stores. The configuration has a much
 //!    higher number, starts from this node's log, and records this node's store as its origin.
-//! 3  It enters that era and announces it like any other.
+//! 3  It enters that configuration and announces it like any other.
 //! ```
 //!
-//! The restore is refused if a majority of the era's stores is present, if another node is in a later era, or if
+//! The restore is refused if a majority of the configuration's stores is present, if another node is in a later configuration, or if
 //! another node is restoring or holds a store's [`Pledge`].
 //!
 //! # Uniqueness
-//! Blank stores form a majority of a restored era, and each is pledged to one node. So if two nodes restore from the
-//! same era, at most one result has a majority. The exception is a store that is lost again in between, and then no
-//! node was left in the first era when the second was built.
+//! Blank stores form a majority of a restored configuration, and each is pledged to one node. So if two nodes restore from the
+//! same configuration, at most one result has a majority. The exception is a store that is lost again in between, and then no
+//! node was left in the first configuration when the second was built.
 //!
-//! A store in a restored era moves only to a descendant of it. Each era lists all stores that the core was restored
-//! from ([`Era::follows`]), and messages carry the last. If a lost store reappears, any peer sends it the restored era,
+//! A store in a restored configuration moves only to a descendant of it. Each configuration lists all stores that the core was restored
+//! from ([`CoreConfig::follows`]), and messages carry the last. If a lost store reappears, any peer sends it the restored configuration,
 //! and its node exits as after any replacement.
 //!
 //! # Starting state
@@ -36,7 +36,7 @@ use std::collections::BTreeMap;
 use omnipaxos::storage::Storage;
 use serde::{Deserialize, Serialize};
 
-use super::configuration::{Era, EraId, Pledge};
+use super::configuration::{CoreConfig, CoreConfigId, Pledge};
 use super::entry::{Entry, Image};
 use crate::base::ids::NodeId;
 use crate::control::state::State;
@@ -58,30 +58,30 @@ pub struct Standing {
 pub enum Place {
     /// Blank, and ready to bootstrap a core. Holds a fingerprint of the cluster's initial nodes.
     Founding(u32),
-    /// Blank, and waiting for an era that includes it.
+    /// Blank, and waiting for a core configuration that includes it.
     Joining,
-    /// Blank, and waiting for an era restored from the given store. It joins no era restored from another.
+    /// Blank, and waiting for a core configuration restored from the given store. It joins no configuration restored from another.
     Pledged(u64),
-    /// A member of this era.
-    In(EraId),
-    /// A member of this era, from which its node is trying to restore the core.
-    Restoring(EraId),
+    /// A member of this configuration.
+    In(CoreConfigId),
+    /// A member of this configuration, from which its node is trying to restore the core.
+    Restoring(CoreConfigId),
 }
 
 impl Place {
     /// Returns the pledge that a blank store must make, if any, when store `to` announces this state.
     #[must_use]
     pub fn wants_pledge(self, to: u64) -> Option<Pledge> {
-        let Self::Restoring(era) = self else { return None };
-        Some(Pledge { to, since: era.restored_from })
+        let Self::Restoring(core_config) = self else { return None };
+        Some(Pledge { to, since: core_config.restored_from })
     }
 
-    /// Returns the store's era. For a blank store this is the default, which precedes all others.
+    /// Returns the store's configuration. For a blank store this is the default, which precedes all others.
     #[must_use]
-    pub fn era(self) -> EraId {
+    pub fn core_config(self) -> CoreConfigId {
         match self {
-            Self::Founding(_) | Self::Joining | Self::Pledged(_) => EraId::default(),
-            Self::In(era) | Self::Restoring(era) => era,
+            Self::Founding(_) | Self::Joining | Self::Pledged(_) => CoreConfigId::default(),
+            Self::In(core_config) | Self::Restoring(core_config) => core_config,
         }
     }
 }
@@ -91,7 +91,7 @@ impl Place {
 pub struct Restoration {
     me: NodeId,
     store: u64,
-    era: Era,
+    core_config: CoreConfig,
     nodes: Vec<NodeId>,
     heard: FlatMap<NodeId, Standing>,
 }
@@ -117,7 +117,7 @@ pub enum NotRestored {
          then run `quorate core replace NODE` for each node that lost its store"
     )]
     Present,
-    /// A node is in a later era, or in one that was restored from another store.
+    /// A node is in a later configuration, or in one that was restored from another store.
     #[error(
         "node {node} has newer state (core configuration {their}; this node has {own}); use --restore on that node \
          instead"
@@ -125,10 +125,10 @@ pub enum NotRestored {
     KnowsMore {
         /// The node.
         node: NodeId,
-        /// Its era.
-        their: EraId,
-        /// The restoring node's era.
-        own: EraId,
+        /// Its configuration.
+        their: CoreConfigId,
+        /// The restoring node's configuration.
+        own: CoreConfigId,
     },
     /// A node has a store that was replaced before.
     #[error(
@@ -157,10 +157,10 @@ pub enum NotRestored {
 }
 
 impl Restoration {
-    /// Starts a restore on node `me`, given its store number and era. `nodes` lists all core nodes.
+    /// Starts a restore on node `me`, given its store number and configuration. `nodes` lists all core nodes.
     #[must_use]
-    pub fn new((me, store): (NodeId, u64), era: Era, nodes: &[NodeId]) -> Self {
-        Self { me, store, era, nodes: nodes.to_vec(), heard: FlatMap::new() }
+    pub fn new((me, store): (NodeId, u64), core_config: CoreConfig, nodes: &[NodeId]) -> Self {
+        Self { me, store, core_config, nodes: nodes.to_vec(), heard: FlatMap::new() }
     }
 
     /// Records the store status that another core node announced.
@@ -178,7 +178,7 @@ impl Restoration {
     /// Returns the status that this node announces while restoring.
     #[must_use]
     pub fn standing(&self) -> Standing {
-        Standing { number: self.store, place: Place::Restoring(self.era.id()) }
+        Standing { number: self.store, place: Place::Restoring(self.core_config.id()) }
     }
 
     /// Returns whether the restore can proceed, given the announcements so far.
@@ -192,7 +192,7 @@ impl Restoration {
         if !unheard.is_empty() {
             return Prospect::Waiting(unheard);
         }
-        let is_present = |(node, standing): &(&NodeId, &Standing)| self.era.names(**node, standing.number);
+        let is_present = |(node, standing): &(&NodeId, &Standing)| self.core_config.names(**node, standing.number);
         if 2 * (1 + self.heard.iter().filter(is_present).count()) > self.nodes.len() {
             return Prospect::None(NotRestored::Present);
         }
@@ -205,24 +205,26 @@ impl Restoration {
         Prospect::Ready(stores.chain([(self.me, self.store)]).cold_collect())
     }
 
-    /// Builds the restored era from `stores`, starting from the state `known`.
+    /// Builds the restored configuration from `stores`, starting from the state `known`.
     #[must_use]
-    pub fn era(&self, stores: BTreeMap<NodeId, u64>, known: &State, at_ms: u64) -> Era {
-        let number = self.era.number.saturating_add(ERA_JUMP);
-        let mut restored_from = self.era.restored_from.clone();
+    pub fn core_config(&self, stores: BTreeMap<NodeId, u64>, known: &State, at_ms: u64) -> CoreConfig {
+        let number = self.core_config.number.saturating_add(CONFIG_JUMP);
+        let mut restored_from = self.core_config.restored_from.clone();
         restored_from.push(self.store);
-        let identity = Founding::of(&self.era, Some(known)).identity();
-        Era { number, stores, start: Some(known.restored(at_ms, self.me)), restored_from, identity }
+        let identity = Founding::of(&self.core_config, Some(known)).identity();
+        CoreConfig { number, stores, start: Some(known.restored(at_ms, self.me)), restored_from, identity }
     }
 
     /// Returns why a peer's status rules out the restore, if it does.
     fn objection(&self, node: NodeId, standing: Standing) -> Option<NotRestored> {
-        let own = self.era.id();
+        let own = self.core_config.id();
         match standing.place {
             Place::Restoring(_) => Some(NotRestored::Another { node }),
             Place::Pledged(store) if store != self.store => Some(NotRestored::PledgedElsewhere { node }),
-            Place::In(era) if era == own && self.era.names(node, standing.number) => None,
-            Place::In(era) if era == own || era.number < own.number => Some(NotRestored::OldStore { node }),
+            Place::In(core_config) if core_config == own && self.core_config.names(node, standing.number) => None,
+            Place::In(core_config) if core_config == own || core_config.number < own.number => {
+                Some(NotRestored::OldStore { node })
+            }
             Place::In(their) => Some(NotRestored::KnowsMore { node, their, own }),
             Place::Founding(_) | Place::Joining | Place::Pledged(_) => None,
         }
@@ -250,9 +252,9 @@ pub fn known(store: &impl Storage<Entry>) -> Option<State> {
     state
 }
 
-/// How far a restore advances the era number. It exceeds any plausible number of store replacements that the restoring
+/// How far a restore advances the configuration number. It exceeds any plausible number of store replacements that the restoring
 /// node missed, and allows about 4,000 restores.
-const ERA_JUMP: u32 = 1 << 20;
+const CONFIG_JUMP: u32 = 1 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -260,13 +262,13 @@ mod tests {
 
     const NODES: [NodeId; 5] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4), NodeId(5)];
 
-    fn era() -> Era {
-        Era::first(NODES.into_iter().zip([11, 22, 33, 44, 55]).collect())
+    fn core_config() -> CoreConfig {
+        CoreConfig::first(NODES.into_iter().zip([11, 22, 33, 44, 55]).collect())
     }
 
     /// Node 1 restores, and has heard this of the others.
     fn restoration(heard: &[(u16, u64, Place)]) -> Restoration {
-        let mut restoration = Restoration::new((NodeId(1), 11), era(), &NODES);
+        let mut restoration = Restoration::new((NodeId(1), 11), core_config(), &NODES);
         for (node, number, place) in heard {
             restoration.hear(NodeId(*node), Standing { number: *number, place: *place });
         }
@@ -275,8 +277,8 @@ mod tests {
 
     #[test]
     fn all_others_are_waited_for_and_have_to_pledge_themselves() {
-        let in_era = Place::In(era().id());
-        let mut heard = vec![(2, 22, in_era), (3, 34, Place::Pledged(11)), (4, 45, Place::Joining)];
+        let in_config = Place::In(core_config().id());
+        let mut heard = vec![(2, 22, in_config), (3, 34, Place::Pledged(11)), (4, 45, Place::Joining)];
         assert_eq!(restoration(&heard).prospect(), Prospect::Waiting(vec![NodeId(5)]));
         heard.push((5, 56, Place::Founding(7)));
         assert_eq!(restoration(&heard).prospect(), Prospect::Waiting(vec![NodeId(4), NodeId(5)]));
@@ -290,21 +292,21 @@ mod tests {
 
     #[test]
     fn nothing_is_restored_if_another_node_knows_more() {
-        let in_era = Place::In(era().id());
-        let later = EraId { number: 2, restored_from: 0 };
+        let in_config = Place::In(core_config().id());
+        let later = CoreConfigId { number: 2, restored_from: 0 };
         let refusal = |heard: &[(u16, u64, Place)]| match restoration(heard).prospect() {
             Prospect::None(refusal) => refusal,
             other @ (Prospect::Waiting(_) | Prospect::Ready(_)) => panic!("{other:?}"),
         };
         let blank = Place::Joining;
-        let three = [(2, 22, in_era), (3, 33, in_era), (4, 45, blank), (5, 56, blank)];
+        let three = [(2, 22, in_config), (3, 33, in_config), (4, 45, blank), (5, 56, blank)];
         assert_eq!(refusal(&three), NotRestored::Present);
-        // It was named by a restored era before, and has not gone over to it yet.
+        // It was named by a restored configuration before, and has not gone over to it yet.
         assert_eq!(refusal(&[(2, 22, blank), (3, 33, blank), (4, 45, blank), (5, 56, blank)]), NotRestored::Present);
-        let own = era().id();
+        let own = core_config().id();
         let (node, their) = (NodeId(3), later);
         assert_eq!(refusal(&[(3, 34, Place::In(later))]), NotRestored::KnowsMore { node, their, own });
-        let their = EraId { number: 1, restored_from: 99 };
+        let their = CoreConfigId { number: 1, restored_from: 99 };
         assert_eq!(refusal(&[(3, 34, Place::In(their))]), NotRestored::KnowsMore { node, their, own });
         assert_eq!(refusal(&[(3, 33, Place::Restoring(own))]), NotRestored::Another { node });
         assert_eq!(refusal(&[(3, 34, Place::Pledged(22))]), NotRestored::PledgedElsewhere { node });

@@ -1,42 +1,43 @@
-//! Checks the identity, store and [`Era`] of other core nodes, and switches to newer eras.
+//! Checks the identity, store and [`CoreConfig`] of other core nodes, and switches to newer configurations.
 
 use omnipaxos::messages::Message;
 use omnipaxos::messages::sequence_paxos::PaxosMsg;
 
 use super::gate::Gate;
 use super::paxos::Consensus;
-use super::{Core, CoreOutput, Entry, Era, EraStore, Place, Role, Standing};
+use super::{Core, CoreConfig, CoreOutput, CoreStore, Entry, Place, Role, Standing};
 use crate::base::ids::NodeId;
 use crate::control::types::voters::VOTERS_MAX;
 use crate::util::flat::FlatSet;
 
-impl<S: EraStore> Core<S> {
+impl<S: CoreStore> Core<S> {
     pub(super) fn handle_store_status(&mut self, from: NodeId, Standing { number, place }: Standing) {
         if !self.is_peer(from) {
             self.candidates.record_offer(from, number);
-        } else if self.era.names(from, number) {
+        } else if self.core_config.names(from, number) {
             self.unknown_stores.remove(&from);
         } else {
             self.unknown_stores.insert(from, number);
         }
         // A former voter may not know yet that it is one.
         let takes_part = self.is_peer(from) || matches!(place, Place::In(_));
-        if takes_part && place.era().number < self.era.number {
-            self.outputs.push_back(CoreOutput::ShowEra { to: from, era: Box::new(self.era.clone()) });
+        if takes_part && place.core_config().number < self.core_config.number {
+            self.outputs
+                .push_back(CoreOutput::ShowConfig { to: from, core_config: Box::new(self.core_config.clone()) });
         }
     }
 
-    pub(super) fn handle_era(&mut self, from: NodeId, era: Era) {
+    pub(super) fn handle_config(&mut self, from: NodeId, core_config: CoreConfig) {
         // The sender need not be a peer: all voters that this node knows may have left.
-        if !(1..=VOTERS_MAX).contains(&era.stores.len()) || era.stores.contains_key(&NodeId(0)) {
+        if !(1..=VOTERS_MAX).contains(&core_config.stores.len()) || core_config.stores.contains_key(&NodeId(0)) {
             return;
         }
-        let id = era.id();
-        if era.follows(&self.era) {
-            self.begin_era(era);
+        let id = core_config.id();
+        if core_config.follows(&self.core_config) {
+            self.begin_config(core_config);
         }
-        if id == self.era.id() && self.is_peer(from) && !self.role.has_left() {
-            // The peer's earlier messages in this era arrived too soon, so treat it as newly connected.
+        if id == self.core_config.id() && self.is_peer(from) && !self.role.has_left() {
+            // The peer's earlier messages in this configuration arrived too soon, so treat it as newly connected.
             self.on_connected(from);
         }
     }
@@ -46,31 +47,32 @@ impl<S: EraStore> Core<S> {
         self.consensus.on_connected(node);
     }
 
-    pub(super) fn begin_era(&mut self, era: Era) {
+    pub(super) fn begin_config(&mut self, core_config: CoreConfig) {
         let me = self.settings.me;
-        if era.stores.get(&me).is_some_and(|store| *store != self.era.stores[&me]) {
+        if core_config.stores.get(&me).is_some_and(|store| *store != self.core_config.stores[&me]) {
             self.role = Role::Replaced;
             self.outputs.push_back(CoreOutput::Replaced);
             return;
         }
-        self.store.begin_era(&era);
+        self.store.begin_config(&core_config);
         self.gate = Gate::default();
-        let informed: FlatSet<NodeId> = self.era.stores.keys().chain(era.stores.keys()).copied().collect();
+        let informed: FlatSet<NodeId> =
+            self.core_config.stores.keys().chain(core_config.stores.keys()).copied().collect();
         for to in informed.into_iter().filter(|node| *node != me) {
-            self.outputs.push_back(CoreOutput::ShowEra { to, era: Box::new(era.clone()) });
+            self.outputs.push_back(CoreOutput::ShowConfig { to, core_config: Box::new(core_config.clone()) });
         }
-        self.settings.nodes = era.stores.keys().copied().collect();
+        self.settings.nodes = core_config.stores.keys().copied().collect();
         self.retime_rounds();
-        self.unknown_stores.retain(|node, store| era.stores.get(node).is_some_and(|named| named != store));
-        if era.stores.contains_key(&me) {
+        self.unknown_stores.retain(|node, store| core_config.stores.get(node).is_some_and(|named| named != store));
+        if core_config.stores.contains_key(&me) {
             self.consensus = Consensus::new(me, &self.settings.nodes, self.store.clone());
             self.detector.set_observers(self.settings.nodes.iter().copied().filter(|node| *node != me).collect());
             // The image with which it begins is the first thing to be applied.
             (self.role, self.applied) = (Role::Follower, 0);
         } else {
-            (self.role, self.state) = (Role::Demoted, era.start.clone());
+            (self.role, self.state) = (Role::Demoted, core_config.start.clone());
         }
-        self.era = era;
+        self.core_config = core_config;
     }
 
     pub(super) fn is_peer(&self, node: NodeId) -> bool {

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use super::{Core, EraStore, Role};
+use super::{Core, CoreStore, Role};
 use crate::base::ids::{NodeId, ReplicaId};
 use crate::base::time::Instant;
 use crate::control::state::State;
@@ -65,14 +65,14 @@ impl Candidates {
     }
 }
 
-impl<S: EraStore> Core<S> {
+impl<S: CoreStore> Core<S> {
     /// Takes the nodes that the host must ask to create a store and to announce it.
     #[doc(hidden)]
     pub fn take_invitations(&mut self) -> Vec<NodeId> {
         core::mem::take(&mut self.candidates.unsent)
     }
 
-    /// Whether this node no longer votes. After the last outputs, its host must keep the store, and show [`Self::era`] to
+    /// Whether this node no longer votes. After the last outputs, its host must keep the store, and show [`Self::core_config`] to
     /// nodes in an earlier one.
     #[doc(hidden)]
     #[must_use]
@@ -85,7 +85,7 @@ impl<S: EraStore> Core<S> {
     #[must_use]
     pub fn directory_version(&self) -> Option<(u32, u64)> {
         let state = self.state.as_ref().filter(|state| state.rules().has_directory())?;
-        Some((self.era.number, state.roster().version()))
+        Some((self.core_config.number, state.roster().version()))
     }
 
     /// Returns the nodes of the cluster; `None` until it has a feature version.
@@ -93,7 +93,7 @@ impl<S: EraStore> Core<S> {
     #[must_use]
     pub fn directory(&self) -> Option<Directory> {
         let state = self.state.as_ref().filter(|state| state.rules().has_directory())?;
-        Some(state.directory(self.era.number, self.era.stores.keys().copied().collect()))
+        Some(state.directory(self.core_config.number, self.core_config.stores.keys().copied().collect()))
     }
 
     /// Returns the operation that gives a cluster of one node three replicas and voters, once it has the nodes for that.
@@ -113,7 +113,7 @@ impl<S: EraStore> Core<S> {
         if !self.detector.knows_all(state.runs(), now) {
             return Ok(Ruling::Wait);
         }
-        let (mut stores, grows) = (self.era.stores.clone(), matches!(change, VoterChange::Grow(_)));
+        let (mut stores, grows) = (self.core_config.stores.clone(), matches!(change, VoterChange::Grow(_)));
         let mut added = match change {
             VoterChange::Promote(nodes) | VoterChange::Grow(nodes) => nodes,
             VoterChange::Demote(node) => {
@@ -128,7 +128,7 @@ impl<S: EraStore> Core<S> {
         added.cold_sort();
         added.dedup();
         added.retain(|node| !stores.contains_key(node));
-        if added.is_empty() && stores == self.era.stores && !grows {
+        if added.is_empty() && stores == self.core_config.stores && !grows {
             return Ok(Ruling::Answer(Outcome::Reported));
         }
         let replicas = self.check_voters(state, now, &stores, &added)?;

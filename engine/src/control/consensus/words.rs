@@ -2,12 +2,12 @@
 
 use omnipaxos::messages::Message;
 
-use super::{Entry, Era, EraId, Standing};
+use super::{CoreConfig, CoreConfigId, Entry, Standing};
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::control::policy::detector::Heartbeat;
 use crate::control::types::operation::{Operation, Outcome};
-use crate::control::types::record::{Ask, News};
-use crate::control::types::roster::Unwelcome;
+use crate::control::types::record::{Ask, ConfigUpdate};
+use crate::control::types::roster::RegistrationError;
 
 /// An input to a core node.
 #[derive(Clone, Debug)]
@@ -16,8 +16,8 @@ pub enum CoreInput {
     Message {
         /// The actual sender, regardless of what the message claims.
         from: NodeId,
-        /// The sender's era.
-        era: EraId,
+        /// The sender's configuration.
+        core_config: CoreConfigId,
         /// The message.
         message: Box<Message<Entry>>,
     },
@@ -61,12 +61,12 @@ pub enum CoreInput {
         /// The status of its store.
         standing: Standing,
     },
-    /// Another core node announces its era.
-    Era {
+    /// Another core node announces its configuration.
+    CoreConfig {
         /// The node.
         from: NodeId,
-        /// The era.
-        era: Box<Era>,
+        /// The configuration.
+        core_config: Box<CoreConfig>,
     },
 }
 
@@ -77,17 +77,17 @@ pub enum CoreOutput {
     Send {
         /// The node.
         to: NodeId,
-        /// In which era it is sent.
-        era: EraId,
+        /// In which configuration it is sent.
+        core_config: CoreConfigId,
         /// What to send.
         message: Box<Message<Entry>>,
     },
-    /// Announce this node's era to another core node.
-    ShowEra {
+    /// Announce this node's configuration to another core node.
+    ShowConfig {
         /// The node.
         to: NodeId,
-        /// The era.
-        era: Box<Era>,
+        /// The configuration.
+        core_config: Box<CoreConfig>,
     },
     /// This node's store was replaced and no longer votes. The node must exit.
     Replaced,
@@ -99,7 +99,7 @@ pub enum CoreOutput {
         nonce: u64,
     },
     /// A node's incarnation was declared dead, or sends heartbeats but is unknown. Notify that node.
-    Buried {
+    Superseded {
         /// The placeholder incarnation that supersedes it, which no process holds.
         latest: ReplicaId,
     },
@@ -113,19 +113,19 @@ pub enum CoreOutput {
         outcome: Outcome,
     },
     /// A node may not register or remain in the cluster. Notify that node.
-    Unwelcome {
+    Rejected {
         /// The node.
         node: NodeId,
         /// The reason.
-        why: Unwelcome,
+        why: RegistrationError,
     },
     /// Cluster membership or addresses changed. Notify all nodes connected to this core node.
     Roster,
     /// A configuration update for all nodes connected to this core node.
-    News {
+    ConfigUpdate {
         /// The group.
         group: GroupId,
         /// The update.
-        news: News,
+        config_update: ConfigUpdate,
     },
 }

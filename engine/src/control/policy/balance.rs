@@ -251,7 +251,7 @@ impl Balancer {
             let replica_id = state.live_incarnation(id);
             let leads = replica_id
                 .is_some_and(|replica_id| !state.off().contains(&replica_id) && self.stability.trusts(replica_id, now));
-            let host = state.roster().doors().get(&id).map(|addresses| addresses.peer.ip());
+            let host = state.roster().listeners().get(&id).map(|addresses| addresses.peer.ip());
             let host = host.filter(|host| !host.is_loopback()).map(|host| host.to_string());
             let zone = state.zone_of(id);
             Holder {

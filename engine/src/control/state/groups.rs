@@ -91,7 +91,7 @@ impl State {
         let before = self.lost();
         let accepted: Vec<Loss> = losses.iter().filter_map(|planned| self.accept_loss(planned, happened)).collect();
         for Loss { group, loss_gen, missing } in accepted.iter().cloned() {
-            missing.iter().for_each(|replica_id| self.bury(*replica_id));
+            missing.iter().for_each(|replica_id| self.declare_dead(*replica_id));
             happened.push(Event::LossAccepted { group, loss_gen, missing });
         }
         self.note_lost(&before, happened);

@@ -23,7 +23,7 @@ pub(super) struct Membership {
     applicants: Applicants,
     /// The voters that the cluster was created with, once they have changed.
     first_voters: Option<Vec<NodeId>>,
-    /// The stores of the next era, if a change of voters has ended the log.
+    /// The stores of the next configuration, if a change of voters has ended the log.
     next_stores: Option<BTreeMap<NodeId, u64>>,
 }
 
@@ -40,7 +40,7 @@ impl Membership {
         self.listings.remove(&node);
     }
 
-    pub(super) fn begin_era(&mut self) {
+    pub(super) fn begin_config(&mut self) {
         self.next_stores = None;
     }
 
@@ -65,10 +65,10 @@ impl State {
         self.membership.listings.get(&node).map(|listing| &listing.location)
     }
 
-    pub(in crate::control) fn directory(&self, era: u32, voters: Vec<NodeId>) -> Directory {
-        let announced = self.roster.doors().iter().map(|(node, listeners)| (*node, listeners.into()));
+    pub(in crate::control) fn directory(&self, core_config: u32, voters: Vec<NodeId>) -> Directory {
+        let announced = self.roster.listeners().iter().map(|(node, listeners)| (*node, listeners.into()));
         let (nodes, removed) = (announced.chain(self.membership.listings.clone()), self.roster.removed().iter());
-        let version = (era, self.roster.version());
+        let version = (core_config, self.roster.version());
         Directory { version, voters, nodes: nodes.collect(), removed: removed.copied().collect() }
     }
 
@@ -86,7 +86,7 @@ impl State {
     }
 
     pub(super) fn locate(&mut self, node: NodeId, location: Location) -> Outcome {
-        let announced = self.roster.doors().get(&node).map(Listing::from);
+        let announced = self.roster.listeners().get(&node).map(Listing::from);
         let first = || announced.unwrap_or_else(|| Listing { location: location.clone(), former: Vec::new() });
         self.membership.listings.entry(node).or_insert_with(first).move_to(location);
         self.roster.advance_version();

@@ -5,7 +5,7 @@ use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use crate::base::planted;
 use crate::control::types::journal::Event;
 use crate::control::types::operation::Left;
-use crate::control::types::roster::{RosterError, Unwelcome, place};
+use crate::control::types::roster::{RegistrationError, RosterError, place};
 use crate::util::flat::FlatSet;
 
 impl State {
@@ -14,12 +14,12 @@ impl State {
         (node, nonce): (NodeId, u64),
         is_cache: bool,
         happened: &mut Vec<Event>,
-    ) -> Result<ReplicaId, Unwelcome> {
+    ) -> Result<ReplicaId, RegistrationError> {
         if let Some(known) = self.registered(node, nonce) {
             return Ok(known);
         }
-        if let Some(unwelcome) = self.unwelcome(node, is_cache) {
-            return Err(unwelcome);
+        if let Some(registration_error) = self.registration_error(node, is_cache) {
+            return Err(registration_error);
         }
         if !self.nodes.contains_key(&node) && !self.birth.nodes.contains(&node) {
             happened.push(Event::NodeJoined { node });
@@ -31,7 +31,7 @@ impl State {
         };
         self.last_incarnation = self.last_incarnation.max(incarnation);
         let before = self.lost();
-        self.welcome(ReplicaId { node, incarnation }, nonce, happened);
+        self.assign_incarnation(ReplicaId { node, incarnation }, nonce, happened);
         self.note_lost(&before, happened);
         self.end_drain(node, happened);
         self.roster.set_cache(node, is_cache);
@@ -42,7 +42,7 @@ impl State {
     }
 
     /// Gives an incarnation to the process that drew `nonce`.
-    pub(super) fn welcome(&mut self, replica: ReplicaId, nonce: u64, happened: &mut Vec<Event>) {
+    pub(super) fn assign_incarnation(&mut self, replica: ReplicaId, nonce: u64, happened: &mut Vec<Event>) {
         let ReplicaId { node, incarnation } = replica;
         self.clear_health(node);
         let replaced = self.replaced_by(replica);
@@ -183,7 +183,7 @@ impl State {
     }
 
     /// Declares an incarnation dead by superseding it with a placeholder.
-    pub(super) fn bury(&mut self, replica: ReplicaId) {
+    pub(super) fn declare_dead(&mut self, replica: ReplicaId) {
         if !self.is_current(replica) {
             return;
         }

@@ -124,7 +124,7 @@ mod tests {
         let caller = replica(&lost, 1);
         let Some(Outcome::Stored { version }) = set(&mut lost, caller, 1) else { panic!("it is stored") };
         let stranger = register(&mut lost, 2, 8);
-        let news = lost.news(G).expect("formed");
+        let config_update = lost.config_update(G).expect("formed");
 
         let mut state = known.restored(9, NodeId(1));
         let Some(Outcome::Stored { version: later }) = set(&mut state, caller, 1) else { panic!("it is stored") };
@@ -142,8 +142,8 @@ mod tests {
 
         let operation = Decision::AcceptLoss(vec![accepted(&state, &[1, 2, 3])]);
         state.apply(&Command::Operate { caller, number: 2, decision: operation });
-        let restored = state.news(G).expect("it has a candidate");
-        assert!(restored.version > news.version);
+        let restored = state.config_update(G).expect("it has a candidate");
+        assert!(restored.version > config_update.version);
         let pending = restored.pending.expect("a salvage");
         assert!(pending.config.epoch.0 > JUMP && pending.config.loss_gen == JUMP, "{pending:?}");
     }
@@ -163,7 +163,7 @@ mod tests {
         let mut state = formed().restored(0, NodeId(1));
         let record = state.group(G).expect("formed").clone();
         assert!(matches!(state.hope(G), Hope::Lost { missing } if missing.len() == 3));
-        assert_eq!(state.news(G), None, "nodes keep their last update");
+        assert_eq!(state.config_update(G), None, "nodes keep their last update");
         let detector = Detector::new(Duration::from_millis(150), Vec::new());
         assert_eq!(Planner::new(Duration::from_secs(1)).plan(&state, &detector, Instant(0)), []);
         let members: Vec<Member> = record.active().members.clone();

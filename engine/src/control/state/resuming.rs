@@ -84,7 +84,7 @@ impl State {
     fn keep_incarnation(&mut self, replica: ReplicaId, new: u64, happened: &mut Vec<Event>) -> ReplicaId {
         let takeovers: Vec<Planned> = self.groups().filter_map(|record| takeover(record, replica)).collect();
         takeovers.iter().for_each(|planned| self.change(planned, happened));
-        self.welcome(replica, new, happened);
+        self.assign_incarnation(replica, new, happened);
         self.end_drain(replica.node, happened);
         self.place();
         replica
@@ -203,10 +203,10 @@ mod tests {
     #[test]
     fn an_incarnation_that_was_replaced_or_declared_dead_stays_so() {
         let (state, replica) = single();
-        let (mut replaced, mut buried) = (state.clone(), state.clone());
+        let (mut replaced, mut superseded) = (state.clone(), state.clone());
         replaced.apply(&Command::Register { node: NODE, nonce: FeatureVersion::LATEST.nonce(9), is_cache: false });
-        buried.bury(replica);
-        assert!(resume(&mut replaced, replica, [1, 2]) > replica && resume(&mut buried, replica, [1, 2]) > replica);
+        superseded.declare_dead(replica);
+        assert!(resume(&mut replaced, replica, [1, 2]) > replica && resume(&mut superseded, replica, [1, 2]) > replica);
         assert_eq!(resume(&mut state.restored(0, NODE), replica, [7, 8]), replica);
     }
 }

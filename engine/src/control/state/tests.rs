@@ -89,7 +89,7 @@ fn a_replica_given_up_with_a_loss_is_dead_for_every_group() {
     let applied = state.apply(&command);
     let Some(Outcome::LossAccepted(accepted)) = &applied.outcome else { panic!("{applied:?}") };
     assert_eq!(accepted[0], Loss { group: GroupId(0), loss_gen: 1, missing: vec![replicas[0], replicas[1]] });
-    assert_eq!(applied.buried.iter().map(|replica| replica.node.0).collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(applied.superseded.iter().map(|replica| replica.node.0).collect::<Vec<_>>(), [1, 2]);
     assert_eq!(applied.changed.len(), 4, "each group had them as members");
     assert!(!state.is_current(replicas[0]) && state.current(NodeId(1)).is_none());
     assert!(matches!(state.hope(GroupId(1)), Hope::Lost { .. }), "another group has lost as much");
@@ -111,7 +111,7 @@ fn a_loss_that_was_decided_on_an_older_version_declares_no_node_dead() {
     let decision = Decision::AcceptLoss(losses);
     let applied = state.apply(&Command::Operate { caller, number: 1, decision });
     assert_eq!(applied.outcome, Some(Outcome::Refused(Refusal::Overtaken)));
-    assert_eq!((applied.buried, state.runs().count()), (Vec::new(), 3));
+    assert_eq!((applied.superseded, state.runs().count()), (Vec::new(), 3));
 }
 
 #[test]
@@ -168,9 +168,9 @@ fn a_node_that_drains_is_succeeded_by_one_that_has_joined_and_can_be_taken_out()
     assert_eq!(events(&state).last(), Some(&Event::Drained { node: three }));
     let removed = operate(&mut state, 3, Decision::Remove { node: three });
     assert_eq!((removed.outcome, removed.has_roster_changed), (Some(Outcome::Removed { node: three }), true));
-    assert_eq!(state.unwelcome(three, false), Some(Unwelcome::Removed));
+    assert_eq!(state.registration_error(three, false), Some(RegistrationError::Removed));
     assert_eq!(state.apply(&Command::Register { node: three, nonce: 8, is_cache: false }).registered, None);
-    assert_eq!((state.latest(three), state.unwelcome(NodeId(5), false)), (None, None));
+    assert_eq!((state.latest(three), state.registration_error(NodeId(5), false)), (None, None));
 }
 
 #[test]
@@ -230,12 +230,19 @@ fn a_cache_holds_nothing_and_a_node_with_replicas_becomes_none() {
     assert!(cache(&mut state, 4, 7).is_some());
     operate(&mut state, 1, Decision::Drain { node: NodeId(3), is_wanted: true });
     assert_eq!(state.nodes_of(GroupId(0)), [1, 2].map(NodeId), "there is no other node");
-    assert_eq!((cache(&mut state, 2, 8), state.unwelcome(NodeId(2), true)), (None, Some(Unwelcome::Holds)));
+    assert_eq!(
+        (cache(&mut state, 2, 8), state.registration_error(NodeId(2), true)),
+        (None, Some(RegistrationError::Holds))
+    );
     assert!(cache(&mut state, 3, 8).is_some(), "it was to hold nothing anyway");
     // As another kind of node it is as good as any.
     register(&mut state, 4, 8);
     assert_eq!(state.nodes_of(GroupId(0)), [1, 2, 4].map(NodeId));
-    assert_eq!(State::new(birth()).unwelcome(NodeId(1), true), Some(Unwelcome::Holds), "the cluster begins with it");
+    assert_eq!(
+        State::new(birth()).registration_error(NodeId(1), true),
+        Some(RegistrationError::Holds),
+        "the cluster begins with it"
+    );
 }
 
 #[test]
@@ -245,7 +252,7 @@ fn a_cluster_has_no_more_nodes_than_it_can_have() {
     for node in 4..=last {
         register(&mut state, node, 7);
     }
-    assert_eq!(state.unwelcome(NodeId(last + 1), false), Some(Unwelcome::Full));
+    assert_eq!(state.registration_error(NodeId(last + 1), false), Some(RegistrationError::Full));
     assert_eq!(state.apply(&Command::Register { node: NodeId(last + 1), nonce: 7, is_cache: false }).registered, None);
     register(&mut state, last, 8);
 }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use super::{Hope, State};
 use crate::base::ids::ReplicaId;
-use crate::control::types::record::{ChangeKind, News};
+use crate::control::types::record::{ChangeKind, ConfigUpdate};
 use crate::protocol::partition::PartitionMap;
 
 /// What the core has published about a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct GroupNews {
+pub struct GroupUpdate {
     /// Its configurations.
-    pub news: Arc<News>,
+    pub config_update: Arc<ConfigUpdate>,
     /// Members that are gone, if the group cannot be led again without them.
     pub missing: Arc<[ReplicaId]>,
     /// Whether the leader drains for the pending change: a takeover that was planned, or a live change that is a cutover.
@@ -20,17 +20,17 @@ pub struct GroupNews {
     pub map: Option<Arc<PartitionMap>>,
 }
 
-impl GroupNews {
-    /// Completes `news` from a state of the core that is as new, or newer.
+impl GroupUpdate {
+    /// Completes `config_update` from a state of the core that is as new, or newer.
     #[must_use]
-    pub fn of(state: &State, news: News) -> Self {
-        let group = news.active.group;
+    pub fn of(state: &State, config_update: ConfigUpdate) -> Self {
+        let group = config_update.active.group;
         let missing = if let Hope::Lost { missing } = state.hope(group) { missing } else { Vec::new() };
-        let is_closing = news.pending.as_ref().is_some_and(|change| {
-            state.final_epoch(group) == Some(change.config.epoch) || state.is_handover(&news.active, change)
+        let is_closing = config_update.pending.as_ref().is_some_and(|change| {
+            state.final_epoch(group) == Some(change.config.epoch) || state.is_handover(&config_update.active, change)
         });
         Self {
-            news: Arc::new(news),
+            config_update: Arc::new(config_update),
             missing: missing.into(),
             is_closing,
             map: state.partition_map(group).map(Arc::new),
@@ -40,6 +40,6 @@ impl GroupNews {
     /// Whether the pending change is the group's last one.
     #[must_use]
     pub fn is_cutover(&self) -> bool {
-        self.is_closing && self.news.pending.as_ref().is_some_and(|change| change.kind == ChangeKind::Live)
+        self.is_closing && self.config_update.pending.as_ref().is_some_and(|change| change.kind == ChangeKind::Live)
     }
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::NodeId;
-use crate::control::types::roster::Doors;
+use crate::control::types::roster::ListenerAddresses;
 use crate::util::flat::FlatMap;
 
 const FORMER_MAX: usize = 12;
@@ -68,8 +68,8 @@ impl Location {
     }
 }
 
-impl From<&Doors> for Listing {
-    fn from(listeners: &Doors) -> Self {
+impl From<&ListenerAddresses> for Listing {
+    fn from(listeners: &ListenerAddresses) -> Self {
         let [peer, resp, native] =
             [listeners.peer, listeners.resp, listeners.native].map(|address| address.to_string());
         Self { location: Location { peer, resp, native, is_explicit: false, has_joined: false }, former: Vec::new() }
@@ -133,7 +133,7 @@ mod tests {
     fn an_address_is_former_until_the_node_returns_to_it() {
         let at = |host: u8| {
             let address = |port| ([10, 0, 0, host], port).into();
-            Listing::from(&Doors { resp: address(1), native: address(2), peer: address(3) })
+            Listing::from(&ListenerAddresses { resp: address(1), native: address(2), peer: address(3) })
         };
         let mut listing = at(1);
         listing.move_to(at(2).location);

@@ -38,7 +38,8 @@ impl fmt::Display for ClusterIdentity {
 /// What identifies a cluster, as of one core configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founding {
-    era: u32,
+    #[serde(rename = "era")]
+    core_config: u32,
     stores: Vec<u64>,
     /// `None` below feature version 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -47,8 +48,8 @@ pub struct Founding {
 
 impl Founding {
     /// Returns the founding of a core configuration with this number and these stores, without an identity.
-    pub(in crate::control) fn new(era: u32, stores: Vec<u64>) -> Self {
-        Self { era, stores, identity: None }
+    pub(in crate::control) fn new(core_config: u32, stores: Vec<u64>) -> Self {
+        Self { core_config, stores, identity: None }
     }
 
     /// Returns the cluster's identity, if it had one at the time.
@@ -79,20 +80,20 @@ impl Founding {
             return identity == core.expected_identity();
         }
         self.stores.iter().any(|store| core.stores.contains(store))
-            || core.era.saturating_sub(self.era) as usize >= self.stores.len()
+            || core.core_config.saturating_sub(self.core_config) as usize >= self.stores.len()
     }
 
     /// Whether it is of an earlier core configuration than `other`.
     #[must_use]
     pub fn is_before(&self, other: &Self) -> bool {
-        self.era < other.era
+        self.core_config < other.core_config
     }
 
-    /// Whether two cores have the same era and no store in common.
+    /// Whether two cores have the same configuration and no store in common.
     #[doc(hidden)]
     #[must_use]
     pub fn is_rival_of(&self, other: &Self) -> bool {
-        self.era == other.era && !self.accepts(other)
+        self.core_config == other.core_config && !self.accepts(other)
     }
 }
 
@@ -102,7 +103,7 @@ mod tests {
 
     #[test]
     fn replaced_stores_keep_the_identity_and_a_second_founding_has_another() {
-        let founding = |era, stores: [u64; 3]| Founding { era, stores: stores.into(), identity: None };
+        let founding = |core_config, stores: [u64; 3]| Founding { core_config, stores: stores.into(), identity: None };
         let history = [founding(1, [1, 2, 3]), founding(2, [4, 2, 3]), founding(3, [4, 5, 3]), founding(4, [4, 5, 6])];
         for (at, known) in history.iter().enumerate() {
             assert!(history[at.saturating_sub(2)..].iter().all(|core| known.accepts(core)), "{known:?}");
@@ -112,7 +113,7 @@ mod tests {
 
     #[test]
     fn an_identity_tells_a_much_later_core_of_another_cluster_from_its_own() {
-        let founding = |era, store| Founding { era, stores: vec![store], identity: None };
+        let founding = |core_config, store| Founding { core_config, stores: vec![store], identity: None };
         let (first, identity) = (founding(1, 5), ClusterIdentity::from_bits(5));
         assert_eq!(Some(first.expected_identity()), identity);
         let known = first.clone().or_identity(identity);

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::journal::Event;
 use super::keyspace::Stored;
 use super::record::Planned;
-use super::roster::Doors;
+use super::roster::ListenerAddresses;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 
 pub use super::refusal::Refusal;
@@ -56,7 +56,7 @@ pub enum Operation {
         node: NodeId,
     },
     /// Publishes the sender's listener addresses.
-    Announce(Doors),
+    Announce(ListenerAddresses),
     /// Starts or ends the drain of a node.
     Drain {
         /// The node.
@@ -104,7 +104,7 @@ pub enum Decision {
     },
     /// See [`Operation::Report`].
     Report(Vec<Event>),
-    /// Replaces a core node's store. This ends the current log; see [`Era`](crate::control::consensus::Era).
+    /// Replaces a core node's store. This ends the current log; see [`CoreConfig`](crate::control::consensus::CoreConfig).
     ReplaceStore {
         /// The node.
         node: NodeId,
@@ -112,7 +112,7 @@ pub enum Decision {
         store: u64,
     },
     /// See [`Operation::Announce`].
-    Announce(Doors),
+    Announce(ListenerAddresses),
     /// See [`Operation::Drain`].
     Drain {
         /// The node.

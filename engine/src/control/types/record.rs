@@ -89,7 +89,7 @@ pub struct Planned {
 
 /// A group's configuration update, sent by the core to the nodes. The highest version wins.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct News {
+pub struct ConfigUpdate {
     /// Grows with every change of the record.
     pub version: u64,
     /// The configuration that is active.
@@ -100,7 +100,7 @@ pub struct News {
     pub learners: Vec<ReplicaId>,
 }
 
-/// A request to the core from a replica, usually the current or incoming leader, retried until [`News`] answers it.
+/// A request to the core from a replica, usually the current or incoming leader, retried until [`ConfigUpdate`] answers it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Ask {
     /// Enough members hold the log: activate the change to this epoch.
@@ -177,7 +177,7 @@ impl Ask {
     }
 }
 
-impl News {
+impl ConfigUpdate {
     /// Whether any incarnation of a node holds the group, or is to.
     pub(crate) fn names_node(&self, node: NodeId) -> bool {
         self.active.has_node(node)
@@ -212,8 +212,8 @@ impl Record {
 
     /// Returns the configuration update to send to the nodes.
     #[must_use]
-    pub fn news(&self) -> News {
-        News {
+    pub fn config_update(&self) -> ConfigUpdate {
+        ConfigUpdate {
             version: self.version,
             active: self.active.clone(),
             pending: self.pending.clone(),
@@ -477,9 +477,9 @@ mod tests {
     #[test]
     fn learners_end_when_they_are_counted() {
         let mut record = record();
-        let before = record.news().version;
+        let before = record.config_update().version;
         record.set_learners(vec![replica(4)]);
-        assert!(record.news().version > before);
+        assert!(record.config_update().version > before);
         let members = vec![member(1), member(2), member(4)];
         let epoch = record.change_live(Epoch(1), replica(1), members, 2).expect("valid");
         assert_eq!(record.learners(), [replica(4)]);

@@ -19,7 +19,7 @@ use super::order::{self, Notice, Order, OrderError};
 use super::passwords;
 use super::record::Planned;
 use super::resumption::Resumption;
-use super::roster::Doors;
+use super::roster::ListenerAddresses;
 use super::voters::{NextVoters, VoterChange};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::NodeId;
@@ -87,7 +87,7 @@ pub(in crate::control) enum Change<'a> {
         expected: Option<u64>,
     },
     Report(&'a [Event]),
-    Announce(Doors),
+    Announce(ListenerAddresses),
     Drain {
         node: NodeId,
         is_wanted: bool,

@@ -26,7 +26,7 @@ pub use crate::base::limits::NODES_MAX;
 
 /// The base addresses of a node's listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Doors {
+pub struct ListenerAddresses {
     /// For RESP clients.
     pub resp: SocketAddr,
     /// For native clients.
@@ -41,7 +41,8 @@ pub struct Roster {
     /// Increases with each change that is sent to the nodes.
     version: u64,
     /// The addresses that nodes have announced.
-    doors: BTreeMap<NodeId, Doors>,
+    #[serde(rename = "doors")]
+    listeners: BTreeMap<NodeId, ListenerAddresses>,
     draining: BTreeSet<NodeId>,
     removed: BTreeSet<NodeId>,
     /// Nodes that hold no group and keep copies of keys.
@@ -52,7 +53,7 @@ pub struct Roster {
 /// Why a registration was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum Unwelcome {
+pub enum RegistrationError {
     /// It was taken out of the cluster.
     #[error(
         "this node was removed from the cluster and its id cannot be reused; start it with another node.id and an \
@@ -135,8 +136,8 @@ impl Roster {
 
     /// Returns the addresses that nodes have announced.
     #[must_use]
-    pub fn doors(&self) -> &BTreeMap<NodeId, Doors> {
-        &self.doors
+    pub fn listeners(&self) -> &BTreeMap<NodeId, ListenerAddresses> {
+        &self.listeners
     }
 
     /// Returns the nodes that are draining or drained.
@@ -163,8 +164,8 @@ impl Roster {
     }
 
     /// Notes where a node is reached.
-    pub(in crate::control) fn announce(&mut self, node: NodeId, doors: Doors) {
-        if self.doors.insert(node, doors) != Some(doors) {
+    pub(in crate::control) fn announce(&mut self, node: NodeId, listeners: ListenerAddresses) {
+        if self.listeners.insert(node, listeners) != Some(listeners) {
             self.version += 1;
         }
     }
@@ -199,7 +200,7 @@ impl Roster {
 
     /// Takes a node out.
     pub(in crate::control) fn remove(&mut self, node: NodeId) {
-        self.doors.remove(&node);
+        self.listeners.remove(&node);
         self.draining.remove(&node);
         self.caches.remove(&node);
         self.removed.insert(node);

@@ -2,12 +2,12 @@
 //!
 //! ```text
 //! 1  The core's leader invites each new voter, which creates a store on disk and offers its number.
-//! 2  The leader proposes the stores of the next era, if a majority of them is up.
-//! 3  The decision ends the era. Each voter writes the whole final state to its store before it votes in the next.
+//! 2  The leader proposes the stores of the next configuration, if a majority of them is up.
+//! 3  The decision ends the configuration. Each voter writes the whole final state to its store before it votes in the next.
 //! ```
 //!
-//! The two sets of voters need not overlap, because no log continues; see [`Era`](crate::control::consensus::Era). A voter that is
-//! demoted records the next era too, since it may be the only one to know of it.
+//! The two sets of voters need not overlap, because no log continues; see [`CoreConfig`](crate::control::consensus::CoreConfig). A voter that is
+//! demoted records the next configuration too, since it may be the only one to know of it.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ pub const VOTERS_MAX: usize = 5;
 pub enum VoterChange {
     /// Adds these nodes.
     Promote(Vec<NodeId>),
-    /// Takes out one node. A cluster's identity relies on there being at most one per era.
+    /// Takes out one node. A cluster's identity relies on there being at most one per configuration.
     Demote(NodeId),
     /// Adds these nodes, and gives each group three replicas, unless an operator has chosen N.
     Grow(Vec<NodeId>),
@@ -32,7 +32,7 @@ pub enum VoterChange {
 /// A change as it is logged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NextVoters {
-    /// The voters of the era that ends.
+    /// The voters of the configuration that ends.
     pub before: Vec<NodeId>,
     /// The stores of the next one.
     pub stores: BTreeMap<NodeId, u64>,

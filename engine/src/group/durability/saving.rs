@@ -12,7 +12,7 @@ use crate::base::scheduler::Budget;
 use crate::base::slots::SlotRange;
 use crate::base::time::Instant;
 use crate::config::GroupConfig;
-use crate::control::record::News;
+use crate::control::record::ConfigUpdate;
 use crate::group::divergence::Condition;
 use crate::group::follower::Follower;
 use crate::group::leader::replication::Synced;
@@ -51,7 +51,7 @@ struct Terms {
 pub(crate) struct Description {
     terms: Terms,
     #[serde(rename = "news")]
-    update: Option<News>,
+    update: Option<ConfigUpdate>,
     /// How long the read leases that it grants may run.
     granted: Duration,
 }
@@ -90,7 +90,7 @@ impl Description {
         serde_json::from_slice(json).ok().filter(is_valid).ok_or(WalError::Damaged("a description is malformed"))
     }
 
-    pub(crate) fn update(&self) -> Option<&News> {
+    pub(crate) fn update(&self) -> Option<&ConfigUpdate> {
         self.update.as_ref()
     }
 

@@ -13,7 +13,7 @@ use core::time::Duration;
 
 use crate::base::ids::LogIndex;
 use crate::base::time::{Instant, nanos};
-use crate::control::record::News;
+use crate::control::record::ConfigUpdate;
 use crate::group::{Group, Request, Role, Shared};
 use crate::machine::command::Command;
 use crate::machine::keys::key_clock::KeyClock;
@@ -40,7 +40,7 @@ impl WallClock {
 }
 
 impl Group {
-    pub(in crate::group) fn record_epoch_at_start(&mut self, shared: &Shared, update: &News) {
+    pub(in crate::group) fn record_epoch_at_start(&mut self, shared: &Shared, update: &ConfigUpdate) {
         let newest = update.pending.as_ref().map_or(update.active.epoch, |change| change.config.epoch);
         self.epoch_at_start = self.epoch_at_start.or(shared.wall_clock.map(|_| newest));
     }
@@ -59,7 +59,7 @@ impl Group {
             self.replica.stopwatch.trust(Instant(now.0.saturating_sub(lag_ns.max(0).unsigned_abs())));
         }
         // A learner may be copying a group that has been down for long.
-        let is_member = |update: &News| update.active.epoch == epoch && update.active.counts(shared.me);
+        let is_member = |update: &ConfigUpdate| update.active.epoch == epoch && update.active.counts(shared.me);
         if self.epoch_at_start.is_some_and(|at_start| epoch > at_start) && self.update.get().is_some_and(is_member) {
             self.replica.stopwatch.trust(now);
         }

@@ -4,7 +4,7 @@ use crate::base::ids::Epoch;
 use crate::base::planted::{self, coherence, rule};
 use crate::base::time::Instant;
 use crate::config::GroupConfig;
-use crate::control::record::{Change, ChangeKind, News};
+use crate::control::record::{Change, ChangeKind, ConfigUpdate};
 use crate::group::leader::replication::Status;
 use crate::group::output::Event;
 use crate::group::reads::readers::Readers;
@@ -22,7 +22,7 @@ impl Leading<'_> {
         &mut self,
         shared: &mut Shared,
         now: Instant,
-        update: &News,
+        update: &ConfigUpdate,
         promise: &mut Epoch,
     ) -> Result<bool, LogFull> {
         let pending = update.pending.as_ref();
@@ -73,7 +73,7 @@ impl Leading<'_> {
         shared: &mut Shared,
         now: Instant,
         config: &GroupConfig,
-        update: &News,
+        update: &ConfigUpdate,
     ) -> Result<(), LogFull> {
         let before = self.leader.replication.propose(config, self.replica.log.last().next());
         if let Err(full) = self.appender(shared, now).append_view() {
@@ -85,7 +85,7 @@ impl Leading<'_> {
     }
 
     /// Switches to the configuration that the core has activated.
-    fn enter_change(&mut self, shared: &mut Shared, now: Instant, update: &News) {
+    fn enter_change(&mut self, shared: &mut Shared, now: Instant, update: &ConfigUpdate) {
         let Some((config, view)) = self.leader.replication.enter_change() else { return };
         let (group, epoch) = (config.group, config.epoch);
         *self.config = config;

@@ -2,7 +2,7 @@
 
 use crate::base::ids::{Epoch, LogIndex};
 use crate::base::time::Instant;
-use crate::control::record::{Change, ChangeKind, News};
+use crate::control::record::{Change, ChangeKind, ConfigUpdate};
 use crate::group::leader::Leader;
 use crate::group::leader::replication::Status;
 use crate::group::output::Event;
@@ -13,11 +13,11 @@ use crate::storage::log::LogFull;
 
 /// A group's latest configuration update. It is boxed, with inline copies of the fields that appends and reads need.
 #[derive(Debug, Default, Hash)]
-pub(in crate::group) struct LatestUpdate(Option<(Box<News>, Epoch, u64)>);
+pub(in crate::group) struct LatestUpdate(Option<(Box<ConfigUpdate>, Epoch, u64)>);
 
 impl LatestUpdate {
     #[inline]
-    pub(in crate::group) fn get(&self) -> Option<&News> {
+    pub(in crate::group) fn get(&self) -> Option<&ConfigUpdate> {
         self.0.as_ref().map(|(update, ..)| &**update)
     }
 
@@ -28,8 +28,8 @@ impl LatestUpdate {
     }
 }
 
-impl From<Option<News>> for LatestUpdate {
-    fn from(update: Option<News>) -> Self {
+impl From<Option<ConfigUpdate>> for LatestUpdate {
+    fn from(update: Option<ConfigUpdate>) -> Self {
         Self(update.map(|update| {
             let (epoch, loss_gen) = (update.active.epoch, update.active.loss_gen);
             (Box::new(update), epoch, loss_gen)
@@ -51,7 +51,7 @@ impl Group {
 
     fn try_apply_config_update(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
         let Some(update) = self.update.get().cloned() else { return Ok(()) };
-        let News { active, pending, .. } = &update;
+        let ConfigUpdate { active, pending, .. } = &update;
         let pending_epoch = pending.as_ref().map(|change| change.config.epoch);
         // Bootstrap first: the same update may already change the first configuration.
         self.begin_first(shared, now, &update)?;
@@ -109,7 +109,7 @@ impl Group {
     }
 
     /// Leads the first configuration of a group, which is active from the beginning. A successor begins only where it was seeded.
-    fn begin_first(&mut self, shared: &mut Shared, now: Instant, update: &News) -> Result<(), LogFull> {
+    fn begin_first(&mut self, shared: &mut Shared, now: Instant, update: &ConfigUpdate) -> Result<(), LogFull> {
         let is_mine = update.active.leader_replica() == Some(shared.me) && self.begun < update.active.epoch;
         let base = self.seeded_at.or((self.id() < shared.successors_from).then_some(LogIndex(0)));
         if self.promise > Epoch(0) || !is_mine || base != Some(self.replica.log.last()) || self.diverged.is_some() {

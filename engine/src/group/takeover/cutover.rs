@@ -171,7 +171,7 @@ impl Group {
     /// Frees the log of a retired group.
     pub(crate) fn forget_log(&mut self, shared: &mut Shared) {
         self.replica.log.clear(&mut shared.pool);
-        self.replica = Replica::new(self.replica.log.owner(), self.config.slots, shared.settings.application());
+        self.replica = Replica::new(self.replica.log.owner(), self.config.slots, shared.settings.machines());
     }
 
     /// Gives a new group its part of its sources, which are complete. It goes on with the latest of their clocks, and behind the
@@ -183,8 +183,7 @@ impl Group {
             index: one.index.max(other.index),
         });
         let time = sources.iter().map(|source| source.time).max().unwrap_or(LogTime(0));
-        let (mut state, mut is_sound) =
-            (State::new(self.config.slots).with_machines(shared.settings.application()), true);
+        let (mut state, mut is_sound) = (State::new(self.config.slots).with_machines(shared.settings.machines()), true);
         self.epoch_at_start = sources.iter().filter_map(|source| source.epoch_at_start).max();
         let clocks = sources.iter().map(|source| (source.state.key_clock(), time.0 - source.time.0));
         state.set_key_clock(KeyClock::merged(clocks));

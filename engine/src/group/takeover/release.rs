@@ -55,7 +55,7 @@ impl Group {
     pub(in crate::group) fn free_replica(&mut self, shared: &mut Shared, tenure: Tenure) {
         (self.tenure, self.seeded_at) = (tenure, None);
         self.left.end_all(shared);
-        let empty = Replica::new(self.replica.log.owner(), self.config.slots, shared.settings.application());
+        let empty = Replica::new(self.replica.log.owner(), self.config.slots, shared.settings.machines());
         let mut old = core::mem::replace(&mut self.replica, empty);
         self.replica.keep_renewals(&mut old);
         shared.used_bytes = shared.used_bytes.saturating_sub(old.state.used_bytes());

@@ -251,14 +251,6 @@ impl Monitor {
         Beacon { echo_ns: echo_ns.or(beacon.echo_ns), ..beacon }
     }
 
-    /// Ends an interval in which no beacons may be sent. A link is then up while it has a connection.
-    pub fn end_interval_without_beacons(&mut self, now: Instant, is_connected: impl Fn(NodeId) -> bool) {
-        for (node, peer) in &mut self.peers {
-            peer.is_up = if is_connected(*node) { Some(true) } else { peer.is_up.and(Some(false)) };
-        }
-        self.update_own_report(now);
-    }
-
     /// Returns the topology, if it has changed since the last call.
     pub fn take_topology(&mut self) -> Option<Topology> {
         if !mem::take(&mut self.may_have_changed) {

@@ -232,7 +232,7 @@ mod tests {
     use super::*;
     use crate::base::slots::SlotMap;
     use crate::config::Config;
-    use crate::control::update::GroupNews;
+    use crate::control::update::GroupUpdate;
     use crate::shard::router::Router;
     use crate::testing::cluster::Cluster;
 
@@ -252,9 +252,9 @@ mod tests {
         cluster.run_for(20);
         scan.advance(cluster.engine(node), router.table(), group, &mut |_| ());
 
-        let (mut stale, mut watches) = (cluster.record(group).news(), Watches::default());
+        let (mut stale, mut watches) = (cluster.record(group).config_update(), Watches::default());
         stale.active.members.retain(|member| member.node != node);
-        router.update(cluster.now(), group, GroupNews::of(cluster.core(), stale), None);
+        router.update(cluster.now(), group, GroupUpdate::of(cluster.core(), stale), None);
         watches.add_watches(&[group], router.table(), &scan, &mut |_| ());
         assert_eq!(watches.all[&group].start, Start::After(cluster.status(node, group).commit));
     }
@@ -265,16 +265,16 @@ mod tests {
         for is_loss in [false, true] {
             let slots = SlotMap::new(1).expect("one partition");
             let mut router = Router::<()>::new(node, slots, Duration::from_secs(1), 16);
-            let mut news = cluster.core().news(group).expect("it is formed");
-            router.update(cluster.now(), group, GroupNews::of(cluster.core(), news.clone()), None);
+            let mut config_update = cluster.core().config_update(group).expect("it is formed");
+            router.update(cluster.now(), group, GroupUpdate::of(cluster.core(), config_update.clone()), None);
             let scan = ChangeScan::new(cluster.engine(node), router.table());
             let (mut watches, mut resets) = (Watches::default(), 0_u64);
             watches.add_watches(&[group], router.table(), &scan, &mut |_| resets += 1);
 
-            news.version += 1;
-            news.active.members.retain(|member| member.node != node);
-            news.active.loss_gen += u64::from(is_loss);
-            router.update(cluster.now(), group, GroupNews::of(cluster.core(), news), None);
+            config_update.version += 1;
+            config_update.active.members.retain(|member| member.node != node);
+            config_update.active.loss_gen += u64::from(is_loss);
+            router.update(cluster.now(), group, GroupUpdate::of(cluster.core(), config_update), None);
             watches.add_watches(&[group], router.table(), &scan, &mut |_| resets += 1);
             let start = if is_loss { Start::Now } else { Start::After(scan.position(group).expect("it is scanned")) };
             assert_eq!((watches.all[&group].start, resets), (start, u64::from(is_loss)));

@@ -156,10 +156,10 @@ mod tests {
     use crate::base::ids::{Epoch, NodeId, Slot};
     use crate::base::slots::{SlotMap, SlotRange};
     use crate::config::{GroupConfig, Member};
-    use crate::control::record::News;
+    use crate::control::record::ConfigUpdate;
     use crate::machine::command::{Command, Op};
     use crate::protocol::partition::{Origin, Successor};
-    use crate::shard::router::{GroupNews, Path};
+    use crate::shard::router::{GroupUpdate, Path};
 
     const HERE: NodeId = NodeId(1);
     const START: Instant = Instant(0);
@@ -192,8 +192,9 @@ mod tests {
                 GroupConfig::undecided(GroupId(group), slots[group as usize]),
             );
             let active = GroupConfig { epoch: Epoch(1 + u64::from(group)), leader: HERE, members, ..undecided };
-            let news = Arc::new(News { version: 1 + u64::from(group), active, pending: None, learners: Vec::new() });
-            let update = GroupNews { news, missing: Arc::new([]), is_closing, map };
+            let config_update =
+                Arc::new(ConfigUpdate { version: 1 + u64::from(group), active, pending: None, learners: Vec::new() });
+            let update = GroupUpdate { config_update, missing: Arc::new([]), is_closing, map };
             self.0.update(START, GroupId(group), update, None);
         }
 

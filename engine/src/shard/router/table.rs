@@ -6,12 +6,12 @@ use std::sync::Arc;
 use crate::base::ids::{GroupId, NodeId, ReplicaId, Slot};
 use crate::base::slots::{SlotMap, SlotRange};
 use crate::config::GroupConfig;
-use crate::control::record::News;
+use crate::control::record::ConfigUpdate;
 use crate::protocol::partition::{ByGroup, PartitionMap, Successor, first_group};
 use crate::protocol::serial::short_epoch;
 use crate::util::flat::{FlatMap, FlatSet};
 
-pub use crate::control::update::GroupNews;
+pub use crate::control::update::GroupUpdate;
 
 /// Who executes requests for a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct RoutingTable {
     /// What every request needs, in few cache lines.
     summaries: ByGroup<Summary>,
     /// `None` until the core has formed the group.
-    groups: ByGroup<Option<GroupNews>>,
+    groups: ByGroup<Option<GroupUpdate>>,
     /// Groups that were assigned to this node when it was already a member of others, and that it is still copying.
     additional: FlatSet<GroupId>,
 }
@@ -79,13 +79,15 @@ impl RoutingTable {
     }
 
     /// Ignores what is older than the group's row, and groups that are not live.
-    pub(super) fn update(&mut self, group: GroupId, update: GroupNews, own: Option<ReplicaId>, node: NodeId) {
-        let active = &update.news.active;
-        if self.slots_of(group).is_none() || self.news(group).is_some_and(|known| known.version > update.news.version) {
+    pub(super) fn update(&mut self, group: GroupId, update: GroupUpdate, own: Option<ReplicaId>, node: NodeId) {
+        let active = &update.config_update.active;
+        if self.slots_of(group).is_none()
+            || self.config_update(group).is_some_and(|known| known.version > update.config_update.version)
+        {
             return;
         }
         if let Some(own) = own {
-            self.note_assignment(group, &update.news, own);
+            self.note_assignment(group, &update.config_update, own);
         }
         *self.summaries.entry(group) = Summary {
             leader: update.missing.is_empty().then_some(active.leader),
@@ -204,14 +206,14 @@ impl RoutingTable {
         self.summary(group).is_closing
     }
 
-    fn note_assignment(&mut self, group: GroupId, news: &News, own: ReplicaId) {
-        let is_new = |old: &Arc<News>| {
+    fn note_assignment(&mut self, group: GroupId, config_update: &ConfigUpdate, own: ReplicaId) {
+        let is_new = |old: &Arc<ConfigUpdate>| {
             !old.active.has_node(own.node) && old.learners.iter().all(|learner| learner.node != own.node)
         };
-        if !news.learners.contains(&own) {
+        if !config_update.learners.contains(&own) {
             self.additional.remove(&group);
-        } else if self.news(group).is_some_and(is_new)
-            && self.groups.values().flatten().any(|known| known.news.active.counts(own))
+        } else if self.config_update(group).is_some_and(is_new)
+            && self.groups.values().flatten().any(|known| known.config_update.active.counts(own))
         {
             self.additional.insert(group);
         }
@@ -224,23 +226,24 @@ impl RoutingTable {
 
     /// Whether another node is taking over from the group's leader.
     pub(super) fn is_moving(&self, group: GroupId) -> bool {
-        self.news(group)
-            .is_some_and(|news| news.pending.as_ref().is_some_and(|change| change.config.leader != news.active.leader))
+        self.config_update(group).is_some_and(|config_update| {
+            config_update.pending.as_ref().is_some_and(|change| change.config.leader != config_update.active.leader)
+        })
     }
 
     /// Returns all that is known of a live group.
-    pub fn get(&self, group: GroupId) -> Option<&GroupNews> {
+    pub fn get(&self, group: GroupId) -> Option<&GroupUpdate> {
         self.groups.get(group)?.as_ref()
     }
 
     /// Returns the configurations of a group.
-    pub fn news(&self, group: GroupId) -> Option<&Arc<News>> {
-        self.get(group).map(|known| &known.news)
+    pub fn config_update(&self, group: GroupId) -> Option<&Arc<ConfigUpdate>> {
+        self.get(group).map(|known| &known.config_update)
     }
 
     /// Iterates over the nodes that are members or learners of a group, or are about to become members. Some may repeat.
     pub fn holders(&self, group: GroupId) -> impl Iterator<Item = NodeId> {
-        self.news(group).into_iter().flat_map(|update| {
+        self.config_update(group).into_iter().flat_map(|update| {
             let configs = update.pending.iter().map(|change| &change.config).chain([&update.active]);
             let members = configs.flat_map(|config| &config.members).map(|member| member.node);
             members.chain(update.learners.iter().map(|learner| learner.node))
@@ -249,7 +252,7 @@ impl RoutingTable {
 
     /// Returns the configuration that is active.
     pub fn active(&self, group: GroupId) -> Option<&GroupConfig> {
-        self.news(group).map(|news| &news.active)
+        self.config_update(group).map(|config_update| &config_update.active)
     }
 
     #[inline]

@@ -11,7 +11,7 @@ fn the_time_that_a_write_was_parked_counts_toward_its_timeout() {
     cluster.run_for(5);
     let second = |count| Instant(0).saturating_add(Duration::from_secs(count));
     let mut router = Router::<()>::new(NodeId(3), SlotMap::new(1).unwrap(), Duration::from_secs(3), 16);
-    router.update(second(0), group, GroupNews::of(cluster.core(), cluster.record(group).news()), None);
+    router.update(second(0), group, GroupUpdate::of(cluster.core(), cluster.record(group).config_update()), None);
     let mut bytes = Vec::new();
     Command::new(Op::Set, b"k").encode_into(&mut bytes);
 

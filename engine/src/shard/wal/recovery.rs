@@ -237,7 +237,7 @@ impl Group {
         let description = description.ok_or(WalError::Damaged("a group has no description"))?;
         let is_sound = has_digest.is_some() && !description.is_corrupt();
         if !is_sound {
-            *replica.state_mut() = State::new(replica.slots()).with_machines(settings.application());
+            *replica.state_mut() = State::new(replica.slots()).with_machines(settings.machines());
         } else if has_digest == Some(false) {
             return Err(WalError::Damaged("the digest of a state is wrong"));
         }

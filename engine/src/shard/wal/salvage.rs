@@ -14,7 +14,7 @@ use super::{Batch, Disk, Recovery, Writer};
 use crate::base::ids::{GroupId, ReplicaId};
 use crate::base::slots::SlotRange;
 use crate::config::GroupConfig;
-use crate::control::record::News;
+use crate::control::record::ConfigUpdate;
 use crate::group::SavedGroup;
 use crate::machine::snapshot::SnapshotSender;
 use crate::protocol::quorum::seal_quorum;
@@ -35,7 +35,7 @@ pub struct Salvage {
 pub struct Salvaged {
     best: SavedGroup,
     /// The latest that any log has.
-    update: Option<News>,
+    update: Option<ConfigUpdate>,
     /// The incarnations whose replicas have been compared.
     compared: FlatSet<ReplicaId>,
 }
@@ -85,7 +85,7 @@ impl Salvaged {
             let count = self.compared.iter().filter(|replica| config.counts(**replica)).count();
             count >= seal_quorum(config.members.len(), config.write_quorum)
         };
-        let Some(News { active, pending, .. }) = &self.update else { return false };
+        let Some(ConfigUpdate { active, pending, .. }) = &self.update else { return false };
         is_covered(active) && pending.iter().all(|change| is_covered(&change.config))
     }
 

@@ -42,7 +42,7 @@ impl Replayed {
         if ![base.1, applied.1, commit, LogIndex(u64::MAX / 2)].is_sorted() {
             return Err(BAD_LOG);
         }
-        let (state, base) = (State::uncovered(slots).with_machines(settings.application()), entry_id(base));
+        let (state, base) = (State::uncovered(slots).with_machines(settings.machines()), entry_id(base));
         let (time, entries_kept) = (LogTime(time), Vec::new());
         let mut replica = Self {
             state,

@@ -7,7 +7,7 @@ use crate::control::operation::Decision;
 use crate::control::record::{Ask, ChangeKind, Record};
 use crate::control::state::Command::{Activate, Change, Operate, Place};
 use crate::control::state::{Activation, Planned, State};
-use crate::control::update::GroupNews;
+use crate::control::update::GroupUpdate;
 
 impl Cluster {
     /// Has a member of `group` take over; all members stay.
@@ -71,12 +71,12 @@ impl Cluster {
     }
 
     /// Withholds configuration updates from a node, which can still send requests to the core.
-    pub fn keep_news_from(&mut self, node: NodeId) {
+    pub fn withhold_updates(&mut self, node: NodeId) {
         self.untold.insert(node);
     }
 
     /// Resumes configuration updates to a node, and sends the current ones.
-    pub fn tell_news(&mut self, node: NodeId) {
+    pub fn deliver_updates(&mut self, node: NodeId) {
         self.untold.remove(&node);
         self.tell();
     }
@@ -134,13 +134,17 @@ impl Cluster {
     /// Sends the configuration updates to all nodes.
     pub(super) fn tell(&mut self) {
         let core = &self.core;
-        let news = core.groups().filter_map(|record| core.news(record.active().group));
-        let news: Vec<GroupNews> = news.map(|news| GroupNews::of(core, news)).collect();
+        let config_update = core.groups().filter_map(|record| core.config_update(record.active().group));
+        let config_update: Vec<GroupUpdate> =
+            config_update.map(|config_update| GroupUpdate::of(core, config_update)).collect();
         let told = self.node_ids().into_iter().filter(|place| !self.untold.contains(place)).collect::<Vec<_>>();
-        for (place, update) in told.into_iter().flat_map(|place| news.iter().map(move |news| (place, news))) {
+        for (place, update) in
+            told.into_iter().flat_map(|place| config_update.iter().map(move |config_update| (place, config_update)))
+        {
             let now = self.clock(place);
             let (me, engine) = self.nodes.get_mut(&place).expect("the node is up");
-            self.stage.perform((place, *me), engine.handle_group_news(now, update.news.active.group, update));
+            self.stage
+                .perform((place, *me), engine.handle_group_update(now, update.config_update.active.group, update));
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::control::balance::{Order, Reshape};
 use crate::control::operation::{Decision, Operation, Outcome};
 use crate::control::state::Command;
 use crate::control::state::State;
-use crate::control::update::GroupNews;
+use crate::control::update::GroupUpdate;
 
 impl Cluster {
     /// Has the core begin to split a group in two; the second part begins with the slot `at`.
@@ -30,10 +30,11 @@ impl Cluster {
     /// # Panics
     /// If the node is down.
     pub fn tell_late(&mut self, place: NodeId, earlier: &State) {
-        for news in earlier.groups().filter_map(|record| earlier.news(record.active().group)) {
-            let (update, now) = (GroupNews::of(earlier, news), self.clock(place));
+        for config_update in earlier.groups().filter_map(|record| earlier.config_update(record.active().group)) {
+            let (update, now) = (GroupUpdate::of(earlier, config_update), self.clock(place));
             let (me, engine) = self.nodes.get_mut(&place).expect("the node is up");
-            self.stage.perform((place, *me), engine.handle_group_news(now, update.news.active.group, &update));
+            self.stage
+                .perform((place, *me), engine.handle_group_update(now, update.config_update.active.group, &update));
         }
     }
 

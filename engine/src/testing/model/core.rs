@@ -11,7 +11,7 @@ use crate::control::balance::{Order, Reshape};
 use crate::control::operation::{Decision, Operation};
 use crate::control::record::{ChangeKind, Record};
 use crate::control::state::{Activation, Birth, Command, Hope, Planned, State};
-use crate::control::update::GroupNews;
+use crate::control::update::GroupUpdate;
 use crate::util::flat::FlatMap;
 
 /// Many partitions keep the modelled group small; no node hosts the others.
@@ -34,7 +34,7 @@ pub(super) struct Core {
     /// The group that holds the key.
     pub(super) group: GroupId,
     /// Its configuration updates.
-    pub(super) news: Vec<GroupNews>,
+    pub(super) config_update: Vec<GroupUpdate>,
     steps: FlatMap<Word, u32>,
 }
 
@@ -86,9 +86,11 @@ impl Cores {
                 next
             }
         };
-        let (before, news) = (&self.get(core).news, &self.get(next).news);
-        let news = news.iter().filter(|news| !before.iter().any(|old| old.news == news.news));
-        (next, news.map(|news| mails.number(Mail::News(news.clone()))).collect())
+        let (before, config_update) = (&self.get(core).config_update, &self.get(next).config_update);
+        let config_update = config_update
+            .iter()
+            .filter(|config_update| !before.iter().any(|old| old.config_update == config_update.config_update));
+        (next, config_update.map(|config_update| mails.number(Mail::ConfigUpdate(config_update.clone()))).collect())
     }
 
     fn number(&mut self, state: State) -> u32 {
@@ -98,8 +100,9 @@ impl Cores {
             let group = groups().find(|active| active.slots.contains(slot)).map_or(GROUP, |active| active.group);
             let is_sibling = |other: GroupId| tells_siblings && other.0.is_multiple_of(PARTITIONS);
             let told = groups().map(|active| active.group).filter(|other| *other == group || is_sibling(*other));
-            let news = told.filter_map(|group| Some(GroupNews::of(&state, state.news(group)?))).collect();
-            Core { group, news, state, steps: FlatMap::new() }
+            let config_update =
+                told.filter_map(|group| Some(GroupUpdate::of(&state, state.config_update(group)?))).collect();
+            Core { group, config_update, state, steps: FlatMap::new() }
         })
     }
 }

@@ -3,7 +3,7 @@
 use super::interned::{Interned, Recorder};
 use crate::base::ids::{Epoch, GroupId, ReplicaId};
 use crate::control::record::Ask;
-use crate::control::update::GroupNews;
+use crate::control::update::GroupUpdate;
 use crate::testing::parcel::OwnedMessage;
 
 /// A message.
@@ -14,7 +14,7 @@ pub(super) enum Mail {
     /// From a process to the core.
     Ask { from: ReplicaId, group: GroupId, ask: Ask },
     /// From the core to every node.
-    News(GroupNews),
+    ConfigUpdate(GroupUpdate),
 }
 
 /// All messages sent so far.

@@ -16,7 +16,7 @@ impl Tables {
     pub(super) fn send(&self, world: &mut World, mail: u32) {
         let link = |mail: &u32| match self.mails.get(*mail) {
             Mail::Letter { from, to, .. } if self.links == Links::Ordered => (Some((*from, *to)), 0),
-            Mail::Letter { .. } | Mail::Ask { .. } | Mail::News(_) => (None, *mail),
+            Mail::Letter { .. } | Mail::Ask { .. } | Mail::ConfigUpdate(_) => (None, *mail),
         };
         let place = world.mail.partition_point(|other| link(other) <= link(&mail));
         if place == 0 || world.mail[place - 1] != mail {
@@ -31,7 +31,7 @@ impl Tables {
             Links::Ordered => {
                 let link = |mail: u32| match self.mails.get(mail) {
                     Mail::Letter { from, to, .. } => Some((*from, *to)),
-                    Mail::Ask { .. } | Mail::News(_) => None,
+                    Mail::Ask { .. } | Mail::ConfigUpdate(_) => None,
                 };
                 let first = world.mail.iter().position(|other| link(*other) == link(mail)).unwrap_or(place);
                 world.mail.drain(first..=place);
@@ -73,7 +73,7 @@ impl Tables {
         match self.mails.get(mail) {
             // It makes a leader ask for a change.
             Mail::Letter { message, .. } => !matches!(message.get(), Message::Refused(_)),
-            Mail::News(_) | Mail::Ask { ask: Ask::Activate { .. }, .. } => true,
+            Mail::ConfigUpdate(_) | Mail::Ask { ask: Ask::Activate { .. }, .. } => true,
             Mail::Ask { ask: Ask::Promote { .. } | Ask::Renew { .. } | Ask::HandOver { .. }, .. } => false,
         }
     }
@@ -93,7 +93,7 @@ impl Tables {
             Mail::Ask { group, ask: Ask::Activate { epoch }, .. } => {
                 return self.cores.get(world.core).is_pending(*group, *epoch);
             }
-            Mail::Ask { .. } | Mail::News(_) => return true,
+            Mail::Ask { .. } | Mail::ConfigUpdate(_) => return true,
         };
         let process =
             |run: ReplicaId| Some(self.processes.get(world.process(run.node.0))).filter(|found| found.me == run);

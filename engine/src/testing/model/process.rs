@@ -274,8 +274,13 @@ impl Processes {
                         let envelope = Envelope { from: *from, group: *group, epoch: *epoch, message: message.get() };
                         take(me, mails, engine.handle(now, Input::Message(envelope)), step);
                     }
-                    Mail::News(update) => {
-                        take(me, mails, engine.handle_group_news(now, update.news.active.group, update), step);
+                    Mail::ConfigUpdate(update) => {
+                        take(
+                            me,
+                            mails,
+                            engine.handle_group_update(now, update.config_update.active.group, update),
+                            step,
+                        );
                     }
                     Mail::Ask { .. } => unreachable!("the core reads what it is asked"),
                 }

@@ -172,8 +172,8 @@ impl Tables {
         self.settle(&mut world, bounds);
         world.clocks.fill(first_tick(bounds));
         world.mail.clear();
-        for news in self.cores.get(world.core).news.clone() {
-            let mail = self.mails.number(Mail::News(news));
+        for config_update in self.cores.get(world.core).config_update.clone() {
+            let mail = self.mails.number(Mail::ConfigUpdate(config_update));
             self.send(&mut world, mail);
         }
         match cutover {
@@ -250,7 +250,7 @@ impl Tables {
                     actions.push(Action::Deliver { mail });
                 }
             }
-            Mail::News(_) => {
+            Mail::ConfigUpdate(_) => {
                 for node in 1..=world.node_count() {
                     if self.matters(world, node, Act::Read(mail)) {
                         actions.push(Action::Tell { node, mail });
@@ -305,11 +305,11 @@ impl Tables {
         let is_lost = bounds.has_liar || self.cores.get(world.core).is_lost();
         // The planner may act on any earlier version.
         for &mail in &world.mail {
-            let Mail::News(update) = self.mails.get(mail) else { continue };
-            if update.news.active.group != self.cores.get(world.core).group {
+            let Mail::ConfigUpdate(update) = self.mails.get(mail) else { continue };
+            if update.config_update.active.group != self.cores.get(world.core).group {
                 continue;
             }
-            let (version, active) = (update.news.version, update.news.active.leader);
+            let (version, active) = (update.config_update.version, update.config_update.active.leader);
             for change in changes.clone() {
                 let leader = match change {
                     Change::Takeover { leader, .. } => NodeId(*leader),
@@ -393,9 +393,9 @@ impl Tables {
 
     /// Applies a command to the core, and sends the resulting updates.
     fn say(&mut self, world: &mut World, word: &Word) {
-        let (core, news) = self.cores.step(&mut self.mails, world.core, word);
+        let (core, config_update) = self.cores.step(&mut self.mails, world.core, word);
         world.core = core;
-        news.into_iter().for_each(|news| self.send(world, news));
+        config_update.into_iter().for_each(|config_update| self.send(world, config_update));
     }
 
     /// Has the process of a node do something.

@@ -14,10 +14,10 @@ use super::storms::{ControlMessage, ControlThread, DataMessage, Sent, Setup, Tur
 use super::swarm::Feature;
 use super::{Event, Sim};
 use crate::base::ids::{NodeId, ReplicaId};
-use crate::control::core::{BatchWriter as _, CoreInput};
+use crate::control::consensus::{BatchWriter as _, CoreInput};
 use crate::control::operation::Operation;
 use crate::control::state::Command;
-use crate::control::update::GroupNews;
+use crate::control::update::GroupUpdate;
 use crate::protocol::topology::Topology;
 use crate::testing::store::{MemoryStore, SlowDisk};
 use crate::util::flat::FlatMap;
@@ -55,7 +55,7 @@ struct Host {
     inbox: Vec<ControlMessage>,
     turn_at: Option<u64>,
     /// Configuration updates that the shard has yet to receive.
-    updates: Vec<GroupNews>,
+    updates: Vec<GroupUpdate>,
     topology: Topology,
     disk: SlowDisk,
     /// What its disk currently adds to each batch.
@@ -256,7 +256,7 @@ impl Sim {
         if self.nodes[&id].shard.is_some() {
             let host = self.consensus.hosts.get_mut(&id).expect("its process runs");
             for update in core::mem::take(&mut host.updates) {
-                self.deliver(id, Inbound::News((update.news.active.group, update)));
+                self.deliver(id, Inbound::ConfigUpdate((update.config_update.active.group, update)));
             }
         }
         let at = self.true_time(id, wake_at).max(self.now + TURN_GAP_NS);

@@ -21,7 +21,7 @@ use crate::control::operation::{Decision, Operation};
 use crate::control::planner::Planner;
 use crate::control::record::{Ask, ChangeKind};
 use crate::control::state::{Activation, Applied, Birth, Command, Planned, State};
-use crate::control::update::GroupNews;
+use crate::control::update::GroupUpdate;
 use crate::protocol::quorum::seal_quorum;
 use crate::protocol::topology::Topology;
 use crate::util::flat::{FlatMap, FlatSet};
@@ -284,7 +284,7 @@ impl Sim {
         core.detector.hear(heartbeat, now);
         let node = heartbeat.from.node;
         if let Some(latest) = core.state.latest(node).filter(|_| core.state.current(node).is_none()) {
-            self.tell_buried(latest);
+            self.tell_superseded(latest);
         }
     }
 
@@ -310,20 +310,21 @@ impl Sim {
         (!is_lost).then(|| cut_until + distance + self.links.delay() + self.rng.u64(..5 * MS))
     }
 
-    fn tell_buried(&mut self, latest: ReplicaId) {
+    fn tell_superseded(&mut self, latest: ReplicaId) {
         if let Some(at) = self.core_delay(latest.node) {
-            self.schedule(at, Event::Buried(latest));
+            self.schedule(at, Event::Superseded(latest));
         }
     }
 
     fn tell_group(&mut self, group: GroupId) {
-        let Some(news) = self.core.as_ref().and_then(|core| Some(GroupNews::of(&core.state, core.state.news(group)?)))
+        let Some(config_update) =
+            self.core.as_ref().and_then(|core| Some(GroupUpdate::of(&core.state, core.state.config_update(group)?)))
         else {
             return;
         };
         for node in self.nodes.keys().copied().collect::<Vec<_>>() {
             if let Some(at) = self.core_delay(node) {
-                self.schedule(at, Event::News { node, group, news: news.clone() });
+                self.schedule(at, Event::ConfigUpdate { node, group, config_update: config_update.clone() });
             }
         }
     }
@@ -336,10 +337,10 @@ impl Sim {
         }
         let Some(core) = &mut self.core else { return };
         let next_event = core.state.journal().next();
-        let Applied { changed, buried, .. } = core.apply(command);
+        let Applied { changed, superseded, .. } = core.apply(command);
         self.note_cutovers(next_event);
         changed.iter().for_each(|group| self.tell_group(*group));
-        buried.into_iter().for_each(|latest| self.tell_buried(latest));
+        superseded.into_iter().for_each(|latest| self.tell_superseded(latest));
     }
 
     /// Submits a write to a key of the core, as an operator.
@@ -452,4 +453,4 @@ impl Sim {
 }
 
 /// A group's configuration update.
-pub(super) type Told = (GroupId, GroupNews);
+pub(super) type Told = (GroupId, GroupUpdate);

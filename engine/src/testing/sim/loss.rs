@@ -89,7 +89,7 @@ impl Sim {
     }
 
     /// Notifies a node of its latest incarnation, which no process has. A process with an earlier one exits.
-    pub(super) fn hear_buried(&mut self, latest: ReplicaId) {
+    pub(super) fn hear_superseded(&mut self, latest: ReplicaId) {
         let node = &self.nodes[&latest.node];
         if node.shard.is_some() && node.incarnation < latest.incarnation {
             let length = self.rng.u64(..100 * MS);

@@ -21,7 +21,7 @@ use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
 use crate::config::{GroupConfig, Placement};
 use crate::control::record::Ask;
-use crate::control::update::GroupNews;
+use crate::control::update::GroupUpdate;
 use crate::engine::{Engine, Input};
 use crate::group::output::{Event as Notice, Outcome, Output, Token};
 use crate::group::replication::fanout::NO_LEASE;
@@ -133,7 +133,7 @@ pub(super) enum Inbound {
     Request(Request),
     /// The reply to a read that this cache forwarded.
     Answered(Request, End),
-    News(Told),
+    ConfigUpdate(Told),
     Topology(Topology),
     /// The database has decided on a write.
     Settled(Settled),
@@ -191,7 +191,7 @@ impl Sim {
         };
         for inbound in node.inbox.drain(..count) {
             performer.handle(shard, &self.placement, &inbound);
-            let is_news = matches!(inbound, Inbound::News(_) | Inbound::Connected(_) | Inbound::Lost(_));
+            let is_news = matches!(inbound, Inbound::ConfigUpdate(_) | Inbound::Connected(_) | Inbound::Lost(_));
             if is_news && self.versions.is_some() {
                 shard.review_nodes(roster());
             }
@@ -572,7 +572,7 @@ impl Performer<'_> {
                 Input::PeerBusy(*peer)
             }
             Inbound::Ready(peer) => Input::PeerReady(*peer),
-            Inbound::News((group, update)) => return self.reconfigure(shard, *group, update),
+            Inbound::ConfigUpdate((group, update)) => return self.reconfigure(shard, *group, update),
             Inbound::Topology(topology) => {
                 shard.set_topology(topology);
                 return shard.retry_parked(self);
@@ -672,12 +672,12 @@ impl Performer<'_> {
         self.sent.push(Sent::Reply { token, end, read_by: None });
     }
 
-    fn reconfigure(&mut self, shard: &mut Shard<Origin>, group: GroupId, update: &GroupNews) {
-        let news = &update.news;
-        let active = news.active.loss_gen;
-        let pending = news.pending.as_ref().map_or(active, |change| change.config.loss_gen);
+    fn reconfigure(&mut self, shard: &mut Shard<Origin>, group: GroupId, update: &GroupUpdate) {
+        let config_update = &update.config_update;
+        let active = config_update.active.loss_gen;
+        let pending = config_update.pending.as_ref().map_or(active, |change| change.config.loss_gen);
         let heard = self.heard.entry(group).or_default();
-        *heard = (*heard).max(Heard { version: news.version, active, pending });
+        *heard = (*heard).max(Heard { version: config_update.version, active, pending });
         shard.update_route(self.clock, group, update.clone());
         shard.reconfigure(self, group);
         shard.retry_parked(self);

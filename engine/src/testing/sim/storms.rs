@@ -1,7 +1,7 @@
 //! Simulates clusters of many groups in which work takes time, to find recoveries that trigger further recoveries.
 //!
 //! In the other seeds the core works for free. Here every node has a control thread, with a real
-//! [`Core`](crate::control::core::Core) on core nodes, and a data thread with a real [`Engine`](crate::engine::Engine). Each message,
+//! [`Core`](crate::control::consensus::Core) on core nodes, and a data thread with a real [`Engine`](crate::engine::Engine). Each message,
 //! plan and disk sync keeps its thread busy, so a backlog delays heartbeats and elections as it does in the daemon.
 //!
 //! After the first start, and again after each node has been paused in turn, the cluster must be healthy within [`RECOVERY_MAX_NS`] and

@@ -72,7 +72,9 @@ impl WallClocks {
     /// Returns an input for node `id`, unless it must wait.
     pub(super) fn admit(&mut self, id: NodeId, inbound: Inbound) -> Option<Inbound> {
         let waiting = self.processes.get_mut(&id).filter(|process| !process.clock.is_agreed());
-        let Some(process) = waiting.filter(|_| matches!(inbound, Inbound::News(_))) else { return Some(inbound) };
+        let Some(process) = waiting.filter(|_| matches!(inbound, Inbound::ConfigUpdate(_))) else {
+            return Some(inbound);
+        };
         process.held.push(inbound);
         None
     }

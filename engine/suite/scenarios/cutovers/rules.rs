@@ -16,7 +16,7 @@ pub(crate) fn a_successor_waits_for_the_readers_of_its_source() {
     cluster.settle();
     assert_eq!(cluster.read_through(cache, b"a"), "nil");
     cluster.isolate(cache);
-    cluster.keep_news_from(cache);
+    cluster.withhold_updates(cache);
     cluster.split(G, MIDDLE);
     cluster.run_for(10);
     let write = cluster.submit_coherent(set(b"a", b"1"));

@@ -91,11 +91,11 @@ fn the_first_input_or_query_after_a_stop_follows_the_timers_that_came_due_meanwh
             let stopped = [A, B, C].map(|node| cluster.stop(node));
             cluster.tick(10_000);
             for (node, stopped) in [A, B, C].into_iter().zip(stopped) {
-                cluster.keep_news_from(node);
+                cluster.withhold_updates(node);
                 cluster.start_from(&stopped).expect("the log is intact");
                 prepare(&mut cluster, node, 1_010);
             }
-            [A, B, C].into_iter().for_each(|node| cluster.tell_news(node));
+            [A, B, C].into_iter().for_each(|node| cluster.deliver_updates(node));
             cluster.settle();
             let token = cluster.submit(first.command(&mut Vec::new()));
             cluster.run_for(300);
@@ -145,7 +145,7 @@ fn a_first_call_that_runs_while_its_group_closes_gets_the_wall_time() {
     }
     let call = cluster.submit(Call::new(b"k", Ends::NAME, b"time").command(&mut Vec::new()));
     cluster.split(G, Slot(1));
-    cluster.tell_news(A);
+    cluster.deliver_updates(A);
     cluster.run_for(300);
     assert_eq!(cluster.told(call), "1000");
     cluster.check();

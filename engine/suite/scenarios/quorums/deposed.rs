@@ -13,7 +13,7 @@ const OLD: NodeId = NodeId(1);
 /// Has `successor` take over and overwrite the key, while the old leader is paused with its clock stopped.
 fn depose(cluster: &mut Cluster, successor: NodeId, others: &[NodeId]) {
     cluster.stop_clock(Some(OLD));
-    cluster.keep_news_from(OLD);
+    cluster.withhold_updates(OLD);
     cluster.pause(OLD);
     cluster.take_over(G, successor);
     cluster.run_for(300);
@@ -42,7 +42,7 @@ pub(crate) fn a_slow_clock_and_replayed_acks_confirm_nothing() {
     cluster.deliver_at_once(two, OLD);
     assert_eq!(cluster.end(read), None);
 
-    cluster.tell_news(OLD);
+    cluster.deliver_updates(OLD);
     assert_starts(&cluster.told(read), "NOTLEADER");
     cluster.check();
 }
@@ -55,7 +55,7 @@ pub(crate) fn old_members_confirm_nothing_while_an_activation_is_unanswered() {
     cluster.run_for(5);
     cluster.change_members(G, &[OLD, four, five]);
     for node in [OLD, two, three] {
-        cluster.keep_news_from(node);
+        cluster.withhold_updates(node);
     }
     cluster.run_for(5);
     assert!(cluster.record(G).active().has_node(four), "the change is active, and its leader does not know");

@@ -39,7 +39,7 @@ pub(crate) fn an_entry_that_was_acknowledged_is_kept_before_it_is_known_to_be_co
 #[test]
 pub(crate) fn a_promise_is_kept() {
     let (mut cluster, [old, sealed, next]) = (three(), NODES);
-    [old, sealed].into_iter().for_each(|node| cluster.keep_news_from(node));
+    [old, sealed].into_iter().for_each(|node| cluster.withhold_updates(node));
     cluster.pause(old);
     cluster.take_over(G, next);
     cluster.run_for(300);
@@ -63,7 +63,7 @@ pub(crate) fn a_read_lease_that_was_granted_is_waited_for() {
     assert_eq!(cluster.read(b"k"), "old", "only one member has granted the lease");
     cluster.heal();
     cluster.isolate(old);
-    cluster.keep_news_from(old);
+    cluster.withhold_updates(old);
     stop_and_start(&mut cluster, granter);
     cluster.take_over(G, next);
     cluster.run_for(10);

@@ -141,14 +141,14 @@ fn restart_after_a_loss(step_count: usize, count: u8, config: Config) -> bool {
     (0..step_count).for_each(|_| _ = cluster.step());
     let is_exposed = cluster.status(E, G).epoch == cluster.record(G).active().epoch && cluster.peek(E, b"x").len() > 1;
     let stopped = cluster.stop(E);
-    cluster.keep_news_from(E);
+    cluster.withhold_updates(E);
     cluster.inherit_from(&stopped).expect("its own log");
     cluster.run_for(100);
     for _ in 0..2 * count {
         cluster.write(b"y", b"2");
     }
     cluster.run_for(100);
-    cluster.tell_news(E);
+    cluster.deliver_updates(E);
     cluster.run_for(300);
     assert_eq!(cluster.reporters(|event| matches!(event, Event::Diverged { .. })), [], "{step_count} steps");
     assert_eq!(cluster.peek(E, b"x"), b"1", "{step_count} steps");
@@ -173,7 +173,7 @@ fn a_restarted_replica_waits_for_the_core_before_it_serves_readers() {
     let mut cluster = three();
     cluster.write(b"x", b"1");
     let stopped = cluster.stop(C);
-    cluster.keep_news_from(C);
+    cluster.withhold_updates(C);
     cluster.inherit_from(&stopped).unwrap();
     let served = |cluster: &mut Cluster| {
         cluster.run_for(300);
@@ -184,7 +184,7 @@ fn a_restarted_replica_waits_for_the_core_before_it_serves_readers() {
         [cluster.read_at(C, b"x").is_some(), stale.is_some(), cluster.engine(C).hears(G)]
     };
     assert_eq!(served(&mut cluster), [false; 3], "coherent reads, stale reads, changes");
-    cluster.tell_news(C);
+    cluster.deliver_updates(C);
     assert_eq!(served(&mut cluster), [true; 3]);
     cluster.check();
 }
@@ -218,7 +218,7 @@ fn entries_lost_in_a_loss_unknown_to_a_restored_core_are_discarded() {
     let mut cluster = learner_ahead_of_a_member(1, short_log(64));
     let known = cluster.core().clone();
     three_are_lost(&mut cluster);
-    cluster.keep_news_from(E);
+    cluster.withhold_updates(E);
     cluster.accept_loss(G, &[D, A, B]);
     cluster.run_for(400);
     assert_leads(&cluster, D);
@@ -226,7 +226,7 @@ fn entries_lost_in_a_loss_unknown_to_a_restored_core_are_discarded() {
     cluster.restore_core(&known);
     [A, B, C].into_iter().for_each(|node| cluster.restart(node));
     cluster.accept_loss(G, &[E, D, A, B, C]);
-    cluster.tell_news(E);
+    cluster.deliver_updates(E);
     cluster.run_for(400);
     assert_leads(&cluster, D);
     assert_eq!(cluster.read(b"x"), "2", "the later epoch counts, not the longer log");
@@ -237,12 +237,12 @@ fn entries_lost_in_a_loss_unknown_to_a_restored_core_are_discarded() {
 fn a_replica_that_meets_the_leader_after_a_loss_waits_for_the_cores_update() {
     let mut cluster = learner_ahead_of_a_member(1, short_log(64));
     three_are_lost(&mut cluster);
-    cluster.keep_news_from(E);
+    cluster.withhold_updates(E);
     cluster.accept_loss(G, &[D, A, B, E]);
     cluster.run_for(400);
     assert_leads(&cluster, D);
     assert_no_malformed_message(&cluster);
-    cluster.tell_news(E);
+    cluster.deliver_updates(E);
     cluster.run_for(100);
     assert_discards_and_follows(&mut cluster, E);
 }
@@ -298,11 +298,11 @@ fn a_member_that_still_holds_lost_entries_hands_the_takeover_on() {
 fn a_replica_keeps_its_old_log_until_it_has_a_new_one() {
     let mut cluster = learner_ahead_of_a_member(1, short_log(64));
     three_are_lost(&mut cluster);
-    cluster.keep_news_from(E);
+    cluster.withhold_updates(E);
     cluster.accept_loss(G, &[D, A, B, E]);
     cluster.run_for(400);
     assert_leads(&cluster, D);
-    cluster.tell_news(E);
+    cluster.deliver_updates(E);
     let discards = |(node, event): &(NodeId, Event)| match event {
         Event::Forgotten { .. } => *node == E,
         Event::SnapshotStarted { to, .. } => *node == D && to.node == E,
@@ -328,12 +328,12 @@ fn a_replica_keeps_its_old_log_until_it_has_a_new_one() {
 fn a_learners_data_is_used_if_no_other_replica_has_any() {
     let mut cluster = learner_ahead_of_a_member(1, short_log(64));
     three_are_lost(&mut cluster);
-    cluster.keep_news_from(E);
+    cluster.withhold_updates(E);
     cluster.accept_loss(G, &[D, A, B]);
     cluster.run_for(400);
     assert_leads(&cluster, D);
     [D, A, B].into_iter().for_each(|node| cluster.restart(node));
-    cluster.tell_news(E);
+    cluster.deliver_updates(E);
     cluster.accept_loss(G, &[E, A, B]);
     cluster.run_for(400);
     assert_leads(&cluster, E);

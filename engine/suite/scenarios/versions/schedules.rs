@@ -17,7 +17,7 @@ fn a_three_way_partition_heals_pair_by_pair() {
     nodes.call(A, &Request::delta(KEY, 100, Acknowledge::Commit)).unwrap();
     drain(&mut nodes);
     for node in NODES {
-        nodes.cluster().keep_news_from(node);
+        nodes.cluster().withhold_updates(node);
         nodes.isolate(node);
     }
     add(&mut nodes, A, 20);

@@ -1,6 +1,6 @@
 //! A known exit is failed over in round trips and writes, without a wait for a timer.
 
-use quorate_engine::control::core::CoreInput;
+use quorate_engine::control::consensus::CoreInput;
 use quorate_engine::control::record::Ask;
 use quorate_engine::ids::NodeId;
 

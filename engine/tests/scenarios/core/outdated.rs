@@ -1,6 +1,6 @@
 //! The stores of an earlier release, whose nodes all restart with this build.
 
-use quorate_engine::control::core::{Era, EraStore as _};
+use quorate_engine::control::consensus::{CoreConfig, CoreStore as _};
 use quorate_engine::control::state::{Command, State};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::time::Instant;
@@ -15,8 +15,8 @@ fn stopped_at(version: FeatureVersion) -> (Stage, State) {
     for node in [A, B, C] {
         old.apply(&Command::Register { node, nonce: version.nonce(1 << 30), is_cache: false });
     }
-    let era = Era { number: 2, start: Some(old.clone()), ..stage.latest_era() };
-    stage.nodes.values_mut().for_each(|node| node.store.begin_era(&era));
+    let core_config = CoreConfig { number: 2, start: Some(old.clone()), ..stage.latest_config() };
+    stage.nodes.values_mut().for_each(|node| node.store.begin_config(&core_config));
     (stage, old)
 }
 

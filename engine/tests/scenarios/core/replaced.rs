@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate_engine::control::core::{CoreInput, Place, Standing};
+use quorate_engine::control::consensus::{CoreInput, Place, Standing};
 use quorate_engine::control::operation::Operation;
 use quorate_engine::ids::NodeId;
 
@@ -67,7 +67,7 @@ fn a_core_node_that_lost_its_store_votes_when_it_is_replaced_and_not_before() {
 
     replace(&mut stage, C);
     stage.run_until("readmitted", |stage| stage.is_settled() && stage.nodes[&C].core.is_some());
-    assert_eq!(stage.latest_era().number, 2);
+    assert_eq!(stage.latest_config().number, 2);
     for (nonce, node) in [(3, A), (4, B)] {
         stage.crash(node);
         assert!(decides(&mut stage, nonce), "C is one of two");
@@ -92,7 +92,7 @@ fn a_replaced_store_that_returns_stops_its_node() {
     stage.bring_back(C, 0);
     stage.boot(C);
     stage.run_until("settled", Stage::is_settled);
-    assert_eq!(stage.core(C).era().number, 2);
+    assert_eq!(stage.core(C).core_config().number, 2);
     stage.check();
 }
 
@@ -102,7 +102,7 @@ fn a_store_that_returns_before_its_replacement_resumes() {
     stage.bring_back(C, 0);
     stage.boot(C);
     stage.run_until("settled", Stage::is_settled);
-    assert_eq!((stage.core(C).era().number, stage.latest_era().number), (1, 1));
+    assert_eq!((stage.core(C).core_config().number, stage.latest_config().number), (1, 1));
     stage.check();
 }
 
@@ -116,12 +116,12 @@ fn a_node_is_replaced_repeatedly_and_all_restart_from_their_disks() {
         replace(&mut stage, C);
         replace(&mut stage, C);
         stage.run_until("readmitted", |stage| stage.is_settled() && stage.nodes[&C].core.is_some());
-        assert_eq!(stage.core(C).era().number, number);
+        assert_eq!(stage.core(C).core_config().number, number);
     }
     [A, B, C].into_iter().for_each(|node| stage.crash(node));
     [A, B, C].into_iter().for_each(|node| stage.boot(node));
     stage.run_until("settled", Stage::is_settled);
-    assert_eq!(stage.core(A).era().number, 5);
+    assert_eq!(stage.core(A).core_config().number, 5);
     stage.check();
 }
 
@@ -138,13 +138,13 @@ fn a_current_or_unannounced_store_is_not_replaced() {
     }
     // The follower announces a blank store, and then its old one again.
     let follower = [A, B, C].into_iter().find(|node| *node != leader).expect("two of three");
-    let own = Standing { number: u64::from(follower.0), place: Place::In(stage.latest_era().id()) };
+    let own = Standing { number: u64::from(follower.0), place: Place::In(stage.latest_config().id()) };
     for standing in [blank, own] {
         stage.input(leader, CoreInput::Standing { from: follower, standing });
     }
     replace(&mut stage, follower);
     stage.run_for(500);
-    assert_eq!((stage.nodes[&leader].store.len(), stage.latest_era().number), (length, 1));
+    assert_eq!((stage.nodes[&leader].store.len(), stage.latest_config().number), (length, 1));
 }
 
 /// Two blank stores neither decide nor bootstrap a new cluster.
@@ -182,7 +182,7 @@ fn chaos(seed: u64, rules: Rules) -> u32 {
             }
             // Only blank stores are replaced: if a disk has just returned, the core would switch to the store announced
             // before.
-            2..=4 if stage.nodes[&node].store.era().is_none() => {
+            2..=4 if stage.nodes[&node].store.core_config().is_none() => {
                 let other = stage.random.choice(core_nodes);
                 // The request may reach a stale leader.
                 replace_at(&mut stage, other, node);
@@ -206,7 +206,7 @@ fn chaos(seed: u64, rules: Rules) -> u32 {
         stage.is_settled() && core_nodes.iter().all(|node| stage.nodes[node].core.is_some())
     });
     stage.check();
-    stage.latest_era().number
+    stage.latest_config().number
 }
 
 #[test]
@@ -235,7 +235,7 @@ pub(super) fn any_fails(seeds: Range<u64>, texts: &[&str], run: impl Fn(u64)) ->
 
 #[test]
 fn removing_a_rule_on_stores_is_detected() {
-    for rules in [Rules::BlankStoresVote, Rules::ErasAreMixed] {
+    for rules in [Rules::BlankStoresVote, Rules::ConfigsAreMixed] {
         assert!(any_fails(0..20_000, &["disagrees", "forgotten"], |seed| _ = chaos(seed, rules)), "{rules:?}");
     }
 }

@@ -1,6 +1,6 @@
 //! Most core nodes have lost their stores, and the core is restored from what one of them knows.
 
-use quorate_engine::control::core::{Core, CoreInput, NotRestored};
+use quorate_engine::control::consensus::{Core, CoreInput, NotRestored};
 use quorate_engine::control::operation::{Operation, Scope};
 use quorate_engine::control::state::{Hope, JUMP};
 use quorate_engine::ids::{Incarnation, NodeId};
@@ -52,7 +52,7 @@ fn a_core_is_restored_from_the_surviving_store() {
     stage.run_until("restored", |stage| stage.cores().count() == 3 && stage.leader().is_some());
     stage.run_until("registered", |stage| stage.nodes.values().all(|node| node.replica.is_some()));
     assert!(decides(&mut stage, 2));
-    assert_eq!(stage.latest_era().restored_from, [1]);
+    assert_eq!(stage.latest_config().restored_from, [1]);
     // Nodes that kept running keep their incarnations; the others get much higher ones.
     let incarnation = |node: NodeId| stage.nodes[&node].replica.map(|replica| replica.incarnation);
     assert!([D, E].iter().all(|node| incarnation(*node) < Some(Incarnation(JUMP))));
@@ -79,7 +79,7 @@ fn nothing_is_restored_while_a_majority_has_its_stores() {
     stage.boot(A);
     replace(&mut stage, C);
     stage.run_until("settled", Stage::is_settled);
-    assert_eq!(stage.latest_era().restored_from, [0; 0]);
+    assert_eq!(stage.latest_config().restored_from, [0; 0]);
     stage.check();
 }
 
@@ -221,14 +221,15 @@ fn settle(stage: &mut Stage, core_nodes: &[NodeId], seed: u64) {
     for _ in 0..60 {
         stage.heal();
         stage.run_for(500);
-        let era = stage.latest_era();
-        let is_out = |node: &NodeId| !era.names(*node, stage.nodes[node].number) || stage.nodes[node].core.is_none();
+        let core_config = stage.latest_config();
+        let is_out =
+            |node: &NodeId| !core_config.names(*node, stage.nodes[node].number) || stage.nodes[node].core.is_none();
         let out: Vec<NodeId> = core_nodes.iter().copied().filter(is_out).collect();
-        let is_there = |node: &&NodeId| era.names(**node, stage.nodes[*node].number);
+        let is_there = |node: &&NodeId| core_config.names(**node, stage.nodes[*node].number);
         let is_lost = 2 * core_nodes.iter().filter(is_there).count() <= core_nodes.len();
         if is_lost {
             // A lost store that returned may have led to a later configuration.
-            let number = |node: &NodeId| stage.nodes[node].store.era().map(|era| era.number);
+            let number = |node: &NodeId| stage.nodes[node].store.core_config().map(|core_config| core_config.number);
             let best = core_nodes.iter().copied().max_by_key(number).expect("there are some");
             // Stores pledged to another node are wiped.
             let own = stage.nodes[&best].number;
@@ -240,7 +241,7 @@ fn settle(stage: &mut Stage, core_nodes: &[NodeId], seed: u64) {
             }
             restore(stage, best);
         } else if let Some(node) = out.first() {
-            if stage.nodes[node].store.era().is_some() {
+            if stage.nodes[node].store.core_config().is_some() {
                 stage.wipe(*node);
                 stage.boot(*node);
                 stage.run_for(300);

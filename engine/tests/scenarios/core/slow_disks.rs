@@ -1,6 +1,6 @@
 //! Core nodes whose writes take time, and are lost in a crash until then.
 
-use quorate_engine::control::core::CoreInput;
+use quorate_engine::control::consensus::CoreInput;
 use quorate_engine::ids::NodeId;
 
 use super::stage::{MS, Stage};

@@ -18,12 +18,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use omnipaxos::messages::Message;
-use quorate_engine::control::core::{
-    BufferedStore, Core, CoreInput, CoreOutput, CoreSettings, Entry, Era, EraId, EraStore as _, NotRestored, Place,
-    Pledge, Prospect, Restoration, Standing, known,
+use quorate_engine::control::consensus::{
+    BufferedStore, Core, CoreConfig, CoreConfigId, CoreInput, CoreOutput, CoreSettings, CoreStore as _, Entry,
+    NotRestored, Place, Pledge, Prospect, Restoration, Standing, known,
 };
 use quorate_engine::control::operation::{Decision, Operation, Outcome};
-use quorate_engine::control::record::News;
+use quorate_engine::control::record::ConfigUpdate;
 use quorate_engine::control::state::{Birth, Command, Hope, State};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
@@ -64,7 +64,7 @@ pub(crate) struct Stage {
     events: BTreeMap<(u64, u64), Event>,
     event_count: u64,
     seen: BTreeMap<(u32, u64, usize), State>,
-    published: BTreeMap<(GroupId, u64), News>,
+    published: BTreeMap<(GroupId, u64), ConfigUpdate>,
     named: BTreeMap<ReplicaId, u64>,
     rules: Rules,
     store_count: u64,
@@ -86,7 +86,7 @@ pub(crate) enum Rules {
     /// A blank store votes in a configuration that does not name it.
     BlankStoresVote,
     /// Messages of any configuration are accepted.
-    ErasAreMixed,
+    ConfigsAreMixed,
     /// A restored core does not skip the numbers that lost decisions may have used.
     NothingJumps,
 }
@@ -110,7 +110,7 @@ pub(crate) struct Node {
     /// Grows with each start; 0 while it is down.
     nonce: u64,
     pub(crate) replica: Option<ReplicaId>,
-    pub(crate) updates: BTreeMap<GroupId, News>,
+    pub(crate) updates: BTreeMap<GroupId, ConfigUpdate>,
     turns: u64,
     /// The operation in flight, its number, and the version known when it began.
     pub(crate) pending: Option<(u64, Operation, u64)>,
@@ -153,8 +153,8 @@ impl Stage {
         let node = |id: &NodeId| (*id, Node { number: u64::from(id.0), alarm_at: u64::MAX, ..Node::default() });
         let mut nodes: BTreeMap<NodeId, Node> = all.iter().map(node).collect();
         let core_nodes = all[..usize::from(core_count)].to_vec();
-        let first = Era::first(core_nodes.iter().map(|node| (*node, u64::from(node.0))).collect());
-        nodes.values_mut().take(core_nodes.len()).for_each(|node| node.store.begin_era(&first));
+        let first = CoreConfig::first(core_nodes.iter().map(|node| (*node, u64::from(node.0))).collect());
+        nodes.values_mut().take(core_nodes.len()).for_each(|node| node.store.begin_config(&first));
         Self {
             now: 0,
             random: Random(seed),
@@ -206,10 +206,12 @@ impl Stage {
         host.updates.clear();
         self.schedule(0, Event::Beat(node, nonce));
         self.schedule(0, Event::Ask(node, nonce));
-        if let Some(era) = self.nodes[&node].store.era().filter(|era| era.stores.contains_key(&node)) {
+        if let Some(core_config) =
+            self.nodes[&node].store.core_config().filter(|core_config| core_config.stores.contains_key(&node))
+        {
             if is_restoring {
                 let own = (node, self.nodes[&node].number);
-                let restoration = Restoration::new(own, era, &self.core_nodes);
+                let restoration = Restoration::new(own, core_config, &self.core_nodes);
                 let host = self.node_mut(node);
                 (host.restoration, host.not_restored) = (Some(restoration), None);
             } else {
@@ -226,9 +228,9 @@ impl Stage {
     /// Starts the core of a node from its store.
     fn start_core(&mut self, node: NodeId) {
         let now = Instant(self.now);
-        let era = self.nodes[&node].store.era().expect("its store has a configuration");
+        let core_config = self.nodes[&node].store.core_config().expect("its store has a configuration");
         let suspicion = Duration::from_millis(SUSPICION_MS);
-        let settings = CoreSettings::new(node, era, self.bootstrap.clone(), suspicion);
+        let settings = CoreSettings::new(node, core_config, self.bootstrap.clone(), suspicion);
         let host = self.node_mut(node);
         host.core = Some(Core::new(settings, BufferedStore::new(host.store.clone()), now));
         host.disk = None;
@@ -241,13 +243,13 @@ impl Stage {
         self.crash(node);
         self.store_count += 1;
         let number = self.store_count;
-        let era = self.latest_era();
+        let core_config = self.latest_config();
         let is_amnesiac = self.rules == Rules::BlankStoresVote;
         let host = self.node_mut(node);
         let before = core::mem::take(&mut host.store);
         host.old_stores.push((before, core::mem::replace(&mut host.number, number)));
         if is_amnesiac {
-            host.store.begin_era(&era);
+            host.store.begin_config(&core_config);
         }
     }
 
@@ -296,19 +298,19 @@ impl Stage {
             }
             Prospect::Ready(stores) => {
                 let known = known(&self.nodes[&node].store).expect("there was a cluster");
-                let mut era = restoration.era(stores, &known, self.now / MS);
+                let mut core_config = restoration.core_config(stores, &known, self.now / MS);
                 if self.rules == Rules::NothingJumps {
-                    era.start = Some(known.carried_over());
+                    core_config.start = Some(known.carried_over());
                 }
                 self.node_mut(node).restoration = None;
-                self.enter(node, &era);
+                self.enter(node, &core_config);
             }
         }
     }
 
     /// Moves a store to a configuration, and starts its core node.
-    fn enter(&mut self, node: NodeId, era: &Era) {
-        self.node_mut(node).store.begin_era(era);
+    fn enter(&mut self, node: NodeId, core_config: &CoreConfig) {
+        self.node_mut(node).store.begin_config(core_config);
         self.start_core(node);
         // Both ends announce their stores.
         for other in self.others(node) {
@@ -346,15 +348,19 @@ impl Stage {
         let rules = self.rules;
         let host = self.node_mut(node);
         match (&host.core, &mut host.restoration, &mut input) {
-            (Some(core), _, CoreInput::Message { era, .. }) if rules == Rules::ErasAreMixed => *era = core.era().id(),
+            (Some(core), _, CoreInput::Message { core_config, .. }) if rules == Rules::ConfigsAreMixed => {
+                *core_config = core.core_config().id()
+            }
             (None, Some(restoration), CoreInput::Standing { from, standing }) => {
                 restoration.hear(*from, *standing);
                 self.advance_restoration(node);
             }
             // It was demoted.
-            (None, None, CoreInput::Standing { from, standing }) if let Some(era) = host.store.era() => {
-                let is_behind = standing.place.era().number < era.number;
-                let input = is_behind.then(|| CoreInput::Era { from: node, era: Box::new(era) });
+            (None, None, CoreInput::Standing { from, standing })
+                if let Some(core_config) = host.store.core_config() =>
+            {
+                let is_behind = standing.place.core_config().number < core_config.number;
+                let input = is_behind.then(|| CoreInput::CoreConfig { from: node, core_config: Box::new(core_config) });
                 input.into_iter().for_each(|input| self.send(node, *from, Payload::Input(input)));
             }
             (None, None, CoreInput::Standing { standing, .. }) => {
@@ -362,12 +368,12 @@ impl Stage {
                     self.pledge(node, pledge);
                 }
             }
-            (None, None, CoreInput::Era { era, .. })
-                if era.admits(node, host.number, host.store.pledge())
-                    && host.store.era().is_none_or(|own| era.follows(&own)) =>
+            (None, None, CoreInput::CoreConfig { core_config, .. })
+                if core_config.admits(node, host.number, host.store.pledge())
+                    && host.store.core_config().is_none_or(|own| core_config.follows(&own)) =>
             {
-                let era = era.clone();
-                self.enter(node, &era);
+                let core_config = core_config.clone();
+                self.enter(node, &core_config);
             }
             _ => (),
         }
@@ -454,7 +460,7 @@ impl Stage {
         let outputs: Vec<CoreOutput> = core.drain_outputs().collect();
         let (invited, is_demoted) = (core.take_invitations(), core.is_demoted());
         if let Some(state) = core.state().filter(|_| !is_demoted) {
-            let EraId { number, restored_from } = core.era().id();
+            let CoreConfigId { number, restored_from } = core.core_config().id();
             let position = (number, restored_from, core.applied());
             let before = self.seen.entry(position).or_insert_with(|| state.clone());
             assert_eq!(before, state, "node {node} disagrees at {} ms", self.now / MS);
@@ -465,14 +471,14 @@ impl Stage {
         invited.into_iter().for_each(|candidate| self.show_standing(candidate, node));
         for output in outputs {
             match output {
-                CoreOutput::Send { to, era, message } => {
-                    self.send(node, to, Payload::Input(CoreInput::Message { from: node, era, message }));
+                CoreOutput::Send { to, core_config, message } => {
+                    self.send(node, to, Payload::Input(CoreInput::Message { from: node, core_config, message }));
                 }
-                CoreOutput::ShowEra { to, era } => {
-                    self.send(node, to, Payload::Input(CoreInput::Era { from: node, era }));
+                CoreOutput::ShowConfig { to, core_config } => {
+                    self.send(node, to, Payload::Input(CoreInput::CoreConfig { from: node, core_config }));
                 }
                 CoreOutput::Replaced => return self.crash(node),
-                CoreOutput::News { group, news: update } => self.publish(node, group, &update),
+                CoreOutput::ConfigUpdate { group, config_update: update } => self.publish(node, group, &update),
                 CoreOutput::Registered { run: replica, nonce } => {
                     assert_eq!(*self.named.entry(replica).or_insert(nonce), nonce, "{replica:?} is assigned twice");
                     self.send(node, replica.node, Payload::Registered(replica, nonce));
@@ -481,8 +487,8 @@ impl Stage {
                     self.send(node, to.node, Payload::Operated(to, number, outcome));
                 }
                 CoreOutput::Roster => {}
-                CoreOutput::Unwelcome { node, why } => panic!("no node was removed, but {node} is refused: {why}"),
-                CoreOutput::Buried { latest } => self.send(node, latest.node, Payload::Current(latest)),
+                CoreOutput::Rejected { node, why } => panic!("no node was removed, but {node} is refused: {why}"),
+                CoreOutput::Superseded { latest } => self.send(node, latest.node, Payload::Current(latest)),
             }
         }
     }
@@ -494,15 +500,15 @@ impl Stage {
     }
 
     /// The latest configuration of any store in use.
-    pub(crate) fn latest_era(&self) -> Era {
-        let eras = self.nodes.values().filter_map(|node| node.store.era());
-        eras.max_by_key(|era| era.number).expect("some store has a configuration")
+    pub(crate) fn latest_config(&self) -> CoreConfig {
+        let core_configs = self.nodes.values().filter_map(|node| node.store.core_config());
+        core_configs.max_by_key(|core_config| core_config.number).expect("some store has a configuration")
     }
 
     /// Whether every configuration that may be the latest keeps a majority without this store. While a replacement is
     /// in any log, the latest is unknown.
     pub(crate) fn can_lose(&self, node: NodeId) -> bool {
-        let eras: Vec<Era> = self.nodes.values().filter_map(|node| node.store.era()).collect();
+        let core_configs: Vec<CoreConfig> = self.nodes.values().filter_map(|node| node.store.core_config()).collect();
         let is_end = |entry: &Entry| {
             matches!(
                 entry,
@@ -512,12 +518,13 @@ impl Stage {
         if self.nodes.values().any(|node| node.store.log().iter().any(is_end)) {
             return false;
         }
-        let is_left = |era: &Era, other: &NodeId| {
+        let is_left = |core_config: &CoreConfig, other: &NodeId| {
             let host = &self.nodes[other];
-            *other != node && host.store.era().is_some() && era.names(*other, host.number)
+            *other != node && host.store.core_config().is_some() && core_config.names(*other, host.number)
         };
-        eras.iter()
-            .all(|era| 2 * self.core_nodes.iter().filter(|other| is_left(era, other)).count() > self.core_nodes.len())
+        core_configs.iter().all(|core_config| {
+            2 * self.core_nodes.iter().filter(|other| is_left(core_config, other)).count() > self.core_nodes.len()
+        })
     }
 
     pub(crate) fn cores(&self) -> impl Iterator<Item = &Voter> {
@@ -545,7 +552,7 @@ impl Stage {
         let Some(state) = self.core(leader).state() else { return false };
         let is_up =
             |replica: ReplicaId| self.nodes[&replica.node].replica == Some(replica) && state.is_current(replica);
-        let position = |core: &Voter| (core.era().number, core.applied());
+        let position = |core: &Voter| (core.core_config().number, core.applied());
         let is_alike = self.cores().all(|core| position(core) == position(self.core(leader)));
         let replicas = self.bootstrap.replicas;
         is_alike
@@ -578,10 +585,12 @@ impl Node {
     /// What it announces of its store.
     fn standing(&self) -> Standing {
         let place = match (&self.core, &self.restoration, self.store.pledge()) {
-            (Some(core), ..) => Place::In(core.era().id()),
+            (Some(core), ..) => Place::In(core.core_config().id()),
             (None, Some(restoration), _) => return restoration.standing(),
             (None, None, Some(pledge)) => Place::Pledged(pledge.to),
-            (None, None, None) => self.store.era().map_or(Place::Joining, |era| Place::In(era.id())),
+            (None, None, None) => {
+                self.store.core_config().map_or(Place::Joining, |core_config| Place::In(core_config.id()))
+            }
         };
         Standing { number: self.number, place }
     }

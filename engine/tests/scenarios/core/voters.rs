@@ -16,7 +16,7 @@ fn start(voter_count: u16, seed: u64) -> Stage {
 }
 
 fn voters(stage: &Stage) -> Vec<NodeId> {
-    stage.latest_era().stores.into_keys().collect()
+    stage.latest_config().stores.into_keys().collect()
 }
 
 /// Has a node request a change, once it has no other operation.
@@ -68,7 +68,7 @@ fn a_change_that_would_lose_the_majority_is_refused() {
     let refused = |error| Outcome::Refused(Refusal::Voters(error));
     assert_eq!(change(&mut stage, D, &VoterChange::Demote(B)), refused(VoterError::NoMajority { up: 1, need: 2 }));
     assert_eq!(change(&mut stage, D, &VoterChange::Promote(vec![D, E])), refused(VoterError::Down(E)));
-    assert_eq!(stage.latest_era().number, 1);
+    assert_eq!(stage.latest_config().number, 1);
     for node in [C, B] {
         assert_eq!(change(&mut stage, D, &VoterChange::Demote(node)), Outcome::Reported);
     }
@@ -86,7 +86,7 @@ fn any_node_may_crash_at_any_step() {
             stage.is_operating = false;
             submit(&mut stage, D, &next);
             stage.run_steps_of_change(steps);
-            outcomes.insert(stage.latest_era().number);
+            outcomes.insert(stage.latest_config().number);
             stage.crash(victim);
             stage.run_for(300);
             finish(&mut stage);
@@ -112,7 +112,7 @@ fn voters_agree_whatever_fails_while_they_change() {
             stage.run_for(pause);
         }
         finish(&mut stage);
-        stage.latest_era().number
+        stage.latest_config().number
     });
     let changes: u32 = changes.sum();
     assert!(changes > 500, "{changes} configurations");

@@ -338,7 +338,7 @@ pub enum RejectCode {
     /// The connecting node claims this node's id.
     OwnNode,
     /// A peer connected to the client listener, or a client to the peer listener.
-    NoSuchDoor,
+    WrongListener,
     /// Settings that must be equal are not; `theirs` and `ours` are the fingerprints.
     WrongSettings,
     /// The node is known under another incarnation; this one has lost its data.

@@ -178,11 +178,11 @@ impl Page {
             "The node's role in the consistent core",
             [(vec![("part", part.word().to_owned())], 1.0)],
         );
-        if let CoreRole::Voting(era) = part {
+        if let CoreRole::Voting(core_config) = part {
             self.one(
                 "core_era",
                 "Configuration number of the consistent core; grows with each replace or restore",
-                f64::from(era),
+                f64::from(core_config),
             );
         }
         if let Some(CoreLog { round, applied, hears_majority }) = log {

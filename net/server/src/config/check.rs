@@ -11,7 +11,7 @@ use quorate_engine::ids::NodeId;
 use super::error::{ConfigError, Conflict, Origin, Problem};
 use super::keys::{ENTRY_OVERHEAD, Fallback, KEYS, Key, KeyId, LOG_SHARE, PEERS, SECTIONS};
 use super::security::{self, Protection};
-use super::types::{Door, Endpoint};
+use super::types::{Endpoint, ListenerName};
 use super::value::{Raw, Value, cut};
 use super::{Config, PeerEntries, http, standalone};
 
@@ -145,17 +145,17 @@ pub(super) fn write_quorum(config: &Config) -> Option<(u64, Origin)> {
 }
 
 /// Returns the inclusive port range of a listener.
-pub(super) fn listener_ports(door: Door, port: u16, cpus: u16) -> (u16, u16) {
-    (port, port.saturating_add(if door.is_per_cpu() { cpus } else { 0 }))
+pub(super) fn listener_ports(listener: ListenerName, port: u16, cpus: u16) -> (u16, u16) {
+    (port, port.saturating_add(if listener.is_per_cpu() { cpus } else { 0 }))
 }
 
 /// Returns the key that sets a listener's address.
-pub(super) fn listener_key(door: Door) -> KeyId {
-    match door {
-        Door::Resp => KeyId::ListenResp,
-        Door::Native => KeyId::ListenNative,
-        Door::Peer => KeyId::ListenPeer,
-        Door::Admin => KeyId::ListenAdmin,
+pub(super) fn listener_key(listener: ListenerName) -> KeyId {
+    match listener {
+        ListenerName::Resp => KeyId::ListenResp,
+        ListenerName::Native => KeyId::ListenNative,
+        ListenerName::Peer => KeyId::ListenPeer,
+        ListenerName::Admin => KeyId::ListenAdmin,
     }
 }
 
@@ -232,9 +232,9 @@ fn check_peers(config: &Config, errors: &mut Vec<ConfigError>) {
                 let conflict = Conflict::PeerAddressTwice { id, other: *other, address: endpoint.to_string() };
                 push(errors, origin.clone(), conflict);
             }
-            if let Some((door, first, last)) = own_listener_at(&own_listeners, endpoint) {
+            if let Some((listener, first, last)) = own_listener_at(&own_listeners, endpoint) {
                 let address = endpoint.to_string();
-                push(errors, origin.clone(), Conflict::PeerOnOwnPort { id, address, door, first, last });
+                push(errors, origin.clone(), Conflict::PeerOnOwnPort { id, address, listener, first, last });
             }
         }
         if let Some((endpoint, origin)) = &address {
@@ -250,17 +250,17 @@ fn check_derived_ports(
     (id, endpoint, origin): (u64, &Endpoint, &Origin),
     errors: &mut Vec<ConfigError>,
 ) {
-    let own = |door: Door| match config.value(listener_key(door)) {
+    let own = |listener: ListenerName| match config.value(listener_key(listener)) {
         Some((Value::Address(address), _)) => Some(address),
         _ => None,
     };
-    let Some(own_peer) = own(Door::Peer) else { return };
-    for (door, key) in [(Door::Resp, KeyId::PeerResp), (Door::Native, KeyId::PeerNative)] {
-        let Some(own_listener) = own(door).filter(|_| !peer.entries.contains_key(&key)) else {
+    let Some(own_peer) = own(ListenerName::Peer) else { return };
+    for (listener, key) in [(ListenerName::Resp, KeyId::PeerResp), (ListenerName::Native, KeyId::PeerNative)] {
+        let Some(own_listener) = own(listener).filter(|_| !peer.entries.contains_key(&key)) else {
             continue;
         };
         if port_beside(endpoint.port(), own_peer, own_listener).is_none() {
-            let conflict = Conflict::PeerDoorUnknown { id, door, address: endpoint.to_string() };
+            let conflict = Conflict::PeerListenerUnknown { id, listener, address: endpoint.to_string() };
             push(errors, origin.clone(), conflict);
         }
     }
@@ -274,7 +274,7 @@ fn peer_address(peer: &PeerEntries) -> Option<(Endpoint, Origin)> {
 }
 
 /// Returns this node's listener at `endpoint`, if any, with its port range.
-fn own_listener_at(listeners: &[OwnListener], endpoint: &Endpoint) -> Option<(Door, u16, u16)> {
+fn own_listener_at(listeners: &[OwnListener], endpoint: &Endpoint) -> Option<(ListenerName, u16, u16)> {
     let Endpoint::Ip(address) = endpoint else { return None };
     listeners
         .iter()
@@ -284,7 +284,7 @@ fn own_listener_at(listeners: &[OwnListener], endpoint: &Endpoint) -> Option<(Do
 
 /// A listener with its inclusive port range.
 pub(super) struct OwnListener {
-    pub(super) kind: Door,
+    pub(super) kind: ListenerName,
     pub(super) address: SocketAddr,
     pub(super) first: u16,
     pub(super) last: u16,
@@ -293,32 +293,32 @@ pub(super) struct OwnListener {
 
 pub(super) fn own_listeners(config: &Config) -> Vec<OwnListener> {
     let Some(cpus) = cpu_count(config) else { return Vec::new() };
-    let own = |door: Door| match config.value(listener_key(door)) {
+    let own = |listener: ListenerName| match config.value(listener_key(listener)) {
         Some((Value::Address(address), origin)) => {
-            let (first, last) = listener_ports(door, address.port(), cpus);
-            Some(OwnListener { kind: door, address, first, last, origin })
+            let (first, last) = listener_ports(listener, address.port(), cpus);
+            Some(OwnListener { kind: listener, address, first, last, origin })
         }
         _ => None,
     };
-    Door::ALL.into_iter().filter_map(own).collect()
+    ListenerName::ALL.into_iter().filter_map(own).collect()
 }
 
 fn check_listeners(config: &Config, errors: &mut Vec<ConfigError>) {
     let Some(cpus) = cpu_count(config) else { return };
     let listeners = own_listeners(config);
     for (index, own) in listeners.iter().enumerate() {
-        let (door, port) = (own.kind, own.first);
-        if door.is_per_cpu() && port > u16::MAX - cpus {
-            push(errors, own.origin.clone(), Conflict::PortTooHigh { door, port, cpus });
+        let (listener, port) = (own.kind, own.first);
+        if listener.is_per_cpu() && port > u16::MAX - cpus {
+            push(errors, own.origin.clone(), Conflict::PortTooHigh { listener, port, cpus });
         }
         let overlapping = listeners[..index].iter().find(|other| {
             may_share(other.address.ip(), own.address.ip()) && other.first <= own.last && own.first <= other.last
         });
         if let Some(other) = overlapping {
-            let (first, second) = ((other.kind, other.first, other.last), (door, own.first, own.last));
+            let (first, second) = ((other.kind, other.first, other.last), (listener, own.first, own.last));
             // Report the error at an explicit setting rather than at a default.
             let origin = if own.origin == Origin::Default { &other.origin } else { &own.origin };
-            push(errors, origin.clone(), Conflict::DoorsOverlap { first, second, cpus });
+            push(errors, origin.clone(), Conflict::ListenersOverlap { first, second, cpus });
         }
     }
     let has_password = config.entries.contains_key(&KeyId::Requirepass);
@@ -330,9 +330,9 @@ fn check_listeners(config: &Config, errors: &mut Vec<ConfigError>) {
         let address = own.address.to_string();
         match own.kind {
             // The admin listener has no authentication.
-            Door::Admin => push(errors, own.origin.clone(), Conflict::AdminUnprotected { address }),
-            Door::Peer if Protection::of(config).authenticates_peers() => {}
-            door if !has_password => push(errors, own.origin.clone(), Conflict::Unprotected { door, address }),
+            ListenerName::Admin => push(errors, own.origin.clone(), Conflict::AdminUnprotected { address }),
+            ListenerName::Peer if Protection::of(config).authenticates_peers() => {}
+            listener if !has_password => push(errors, own.origin.clone(), Conflict::Unprotected { listener, address }),
             _ => {}
         }
     }

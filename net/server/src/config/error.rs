@@ -15,7 +15,7 @@ use thiserror::Error;
 
 use super::keys::{CPUS_MAX, FILE_BYTES_MAX, Key, LOG_SHARE, PEERS_MAX, PORT_DISTANCE};
 use super::source::{Place, SourceText};
-use super::types::Door;
+use super::types::ListenerName;
 use super::units::format_size;
 use super::value::{ValueProblem, did_you_mean};
 
@@ -249,7 +249,7 @@ pub enum Conflict {
     #[error(
         "peer {id} is at {address}, but this node's {} listener uses ports {first} to {last}; keep nodes on one \
          machine {PORT_DISTANCE} ports apart",
-        .door.name()
+        .listener.name()
     )]
     PeerOnOwnPort {
         /// The peer.
@@ -257,7 +257,7 @@ pub enum Conflict {
         /// Its address.
         address: String,
         /// This node's listener on that port.
-        door: Door,
+        listener: ListenerName,
         /// Its first port.
         first: u16,
         /// Its last port, inclusive.
@@ -267,13 +267,13 @@ pub enum Conflict {
     #[error(
         "cannot derive the {0} port of peer {id} at {address}: the offset from `listen.peer` to `listen.{0}` gives \
          an invalid port; set its {0} address under [[peers]]",
-        .door.name()
+        .listener.name()
     )]
-    PeerDoorUnknown {
+    PeerListenerUnknown {
         /// The peer.
         id: u64,
         /// The listener.
-        door: Door,
+        listener: ListenerName,
         /// The address of its peer listener.
         address: String,
     },
@@ -283,11 +283,11 @@ pub enum Conflict {
          ports at least {} apart (each CPU also listens on base + 1 + its index)",
         .second.0.name(), .second.1, .second.2, .first.0.name(), .first.1, .first.2, .cpus + 1
     )]
-    DoorsOverlap {
+    ListenersOverlap {
         /// The first listener and its inclusive port range.
-        first: (Door, u16, u16),
+        first: (ListenerName, u16, u16),
         /// The second listener and its inclusive port range.
-        second: (Door, u16, u16),
+        second: (ListenerName, u16, u16),
         /// CPUs of this node.
         cpus: u16,
     },
@@ -295,11 +295,11 @@ pub enum Conflict {
     #[error(
         "`listen.{}` has port {port}; with cpus = {cpus} allowed is 1 to {} (each CPU also listens on base + 1 + \
          its index)",
-        .door.name(), u16::MAX - .cpus
+        .listener.name(), u16::MAX - .cpus
     )]
     PortTooHigh {
         /// The listener.
-        door: Door,
+        listener: ListenerName,
         /// Its base port.
         port: u16,
         /// CPUs of this node, at most [`CPUS_MAX`].
@@ -309,11 +309,11 @@ pub enum Conflict {
     #[error(
         "`listen.{}` = {address} can be reached from other machines; set security.requirepass, listen on 127.0.0.1, \
          or pass --insecure if the network is trusted",
-        .door.name()
+        .listener.name()
     )]
     Unprotected {
         /// The listener.
-        door: Door,
+        listener: ListenerName,
         /// Its address.
         address: String,
     },

@@ -27,7 +27,7 @@ pub enum Note {
         replicas: u8,
     },
     /// The peer listener is exposed to the network. The password protects only the client listeners.
-    PeerDoorOpen {
+    PeerListenerOpen {
         /// Its address.
         address: SocketAddr,
     },
@@ -54,7 +54,7 @@ impl fmt::Display for Note {
                 "replicas {replicas}: with a majority write quorum this tolerates no more failed nodes than {}",
                 replicas - 1
             ),
-            Self::PeerDoorOpen { address } => write!(
+            Self::PeerListenerOpen { address } => write!(
                 f,
                 "listen.peer {address} can be reached from other machines and anyone who reaches it can act as a \
                  node; require [tls] or cluster.secret, or keep this port inside a trusted network"

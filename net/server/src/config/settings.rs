@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quorate_engine::cold::ColdSort as _;
 use quorate_engine::control::balance::{BalanceSettings, LeaderPolicy};
-use quorate_engine::control::roster::Doors;
+use quorate_engine::control::roster::ListenerAddresses;
 use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{CpuId, NodeId};
 use quorate_engine::wal;
@@ -24,7 +24,7 @@ use super::inherit::{InheritError, SharedSettings};
 use super::keys::KeyId;
 use super::security::Protection;
 use super::table_map::TableMap;
-use super::types::{CpuPlan, DatabaseAddress, Door, Durability, Endpoint, Io, Poll, Secret, SinkMode};
+use super::types::{CpuPlan, DatabaseAddress, Durability, Endpoint, Io, ListenerName, Poll, Secret, SinkMode};
 use super::value::Value;
 use super::{Config, Entries, Entry};
 
@@ -472,11 +472,11 @@ impl Settings {
     }
 
     /// Returns the host name, or the address behind NAT, that was configured for a listener.
-    pub(crate) fn advertised(&self, listener: Door) -> Option<Endpoint> {
+    pub(crate) fn advertised(&self, listener: ListenerName) -> Option<Endpoint> {
         let key = match listener {
-            Door::Resp => KeyId::ListenAdvertiseResp,
-            Door::Native => KeyId::ListenAdvertiseNative,
-            Door::Peer | Door::Admin => KeyId::ListenAdvertisePeer,
+            ListenerName::Resp => KeyId::ListenAdvertiseResp,
+            ListenerName::Native => KeyId::ListenAdvertiseNative,
+            ListenerName::Peer | ListenerName::Admin => KeyId::ListenAdvertisePeer,
         };
         self.advertised_by(key, self.listen.base(listener).port())
     }
@@ -498,22 +498,22 @@ impl Settings {
 impl ListenSettings {
     /// Returns the addresses to advertise, or `None` if one is a wildcard and `advertise` is unset.
     #[must_use]
-    pub fn advertised(&self) -> Option<Doors> {
-        let seen = |door: SocketAddr| {
-            let ip = Some(door.ip()).filter(|ip| !ip.is_unspecified()).or(self.advertise)?;
-            Some(SocketAddr::new(ip, door.port()))
+    pub fn advertised(&self) -> Option<ListenerAddresses> {
+        let seen = |listener: SocketAddr| {
+            let ip = Some(listener.ip()).filter(|ip| !ip.is_unspecified()).or(self.advertise)?;
+            Some(SocketAddr::new(ip, listener.port()))
         };
-        Some(Doors { resp: seen(self.resp)?, native: seen(self.native)?, peer: seen(self.peer)? })
+        Some(ListenerAddresses { resp: seen(self.resp)?, native: seen(self.native)?, peer: seen(self.peer)? })
     }
 
     /// Returns a listener's base address, which all CPUs share.
     #[must_use]
-    pub fn base(&self, door: Door) -> SocketAddr {
-        match door {
-            Door::Resp => self.resp,
-            Door::Native => self.native,
-            Door::Peer => self.peer,
-            Door::Admin => self.admin,
+    pub fn base(&self, listener: ListenerName) -> SocketAddr {
+        match listener {
+            ListenerName::Resp => self.resp,
+            ListenerName::Native => self.native,
+            ListenerName::Peer => self.peer,
+            ListenerName::Admin => self.admin,
         }
     }
 
@@ -522,9 +522,9 @@ impl ListenSettings {
     /// # Panics
     /// For the admin listener, or if the port overflows. Validation rules that out only for this node's CPUs.
     #[must_use]
-    pub fn of_cpu(&self, door: Door, cpu: CpuId) -> SocketAddr {
-        assert!(door.is_per_cpu(), "CPUs have no {} door of their own", door.name());
-        let base = self.base(door);
+    pub fn of_cpu(&self, listener: ListenerName, cpu: CpuId) -> SocketAddr {
+        assert!(listener.is_per_cpu(), "CPUs have no {} door of their own", listener.name());
+        let base = self.base(listener);
         let port = base.port().checked_add(cpu.0).and_then(|port| port.checked_add(1));
         SocketAddr::new(base.ip(), port.expect("the check leaves room for every CPU above the base port"))
     }
@@ -532,16 +532,16 @@ impl ListenSettings {
     /// Returns a listener's Unix socket: `NAME.sock`, or `NAME-CPU.sock` for one CPU. `None` without `listen.unix` and
     /// for the admin listener.
     #[must_use]
-    pub fn unix_socket(&self, door: Door, cpu: Option<CpuId>) -> Option<PathBuf> {
-        unix_socket(self.unix.as_ref()?, door, cpu)
+    pub fn unix_socket(&self, listener: ListenerName, cpu: Option<CpuId>) -> Option<PathBuf> {
+        unix_socket(self.unix.as_ref()?, listener, cpu)
     }
 }
 
 impl PeerSettings {
     /// Returns the Unix socket of one of the peer's listeners, if it is reached through Unix sockets.
     #[must_use]
-    pub fn unix_socket(&self, door: Door, cpu: Option<CpuId>) -> Option<PathBuf> {
-        unix_socket(self.unix.as_ref()?, door, cpu)
+    pub fn unix_socket(&self, listener: ListenerName, cpu: Option<CpuId>) -> Option<PathBuf> {
+        unix_socket(self.unix.as_ref()?, listener, cpu)
     }
 
     /// Returns the address of its peer listener for `cpu`: base port + 1 + CPU. `None` if the port overflows.
@@ -552,12 +552,12 @@ impl PeerSettings {
     }
 }
 
-fn unix_socket(dir: &std::path::Path, door: Door, cpu: Option<CpuId>) -> Option<PathBuf> {
-    if !door.is_per_cpu() {
+fn unix_socket(dir: &std::path::Path, listener: ListenerName, cpu: Option<CpuId>) -> Option<PathBuf> {
+    if !listener.is_per_cpu() {
         return None;
     }
     Some(match cpu {
-        None => dir.join(format!("{}.sock", door.name())),
-        Some(cpu) => dir.join(format!("{}-{cpu}.sock", door.name())),
+        None => dir.join(format!("{}.sock", listener.name())),
+        Some(cpu) => dir.join(format!("{}-{cpu}.sock", listener.name())),
     })
 }

@@ -254,7 +254,7 @@ impl Durability {
 
 /// The four listeners of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Door {
+pub enum ListenerName {
     /// Redis clients.
     Resp,
     /// Clients of the native protocol.
@@ -265,7 +265,7 @@ pub enum Door {
     Admin,
 }
 
-impl Door {
+impl ListenerName {
     /// All of them, in the order in which they are printed.
     pub const ALL: [Self; 4] = [Self::Resp, Self::Native, Self::Peer, Self::Admin];
 

@@ -35,7 +35,7 @@ use quorate_engine::machine::custom::ActiveVersions;
 use quorate_engine::machine::stored::Stored;
 use quorate_engine::output::Token;
 use quorate_engine::quorum::QuorumPolicy;
-use quorate_engine::router::GroupNews;
+use quorate_engine::router::GroupUpdate;
 use quorate_engine::serving::Unwritable;
 use quorate_engine::sink::{Acceptance, Answer, Kept, Load, Refused, Row};
 use quorate_engine::time::Instant;
@@ -94,7 +94,7 @@ pub(crate) enum CoreRole {
     Restoring,
     /// It cannot write its store, and does not vote until it can.
     Suspended,
-    /// It votes, in this era.
+    /// It votes, in this configuration.
     Voting(u32),
 }
 
@@ -131,7 +131,7 @@ pub(crate) struct CoreView {
 pub(crate) struct CoreLog {
     /// The last round that it has promised.
     pub(crate) round: u32,
-    /// Entries applied in this era.
+    /// Entries applied in this configuration.
     pub(crate) applied: u64,
     /// Whether a majority of core nodes, itself included, is responding. If not, its state may be stale.
     pub(crate) hears_majority: bool,
@@ -192,7 +192,7 @@ pub(crate) struct Mail {
     /// The active versions of the application's state machines, if they may have changed.
     pub(crate) machine_versions: Option<ActiveVersions>,
     /// The latest configuration update of each group.
-    pub(crate) groups: FlatMap<GroupId, GroupNews>,
+    pub(crate) groups: FlatMap<GroupId, GroupUpdate>,
     /// The outcomes of this CPU's core operations.
     pub(crate) outcomes: Vec<(Token, Outcome)>,
     pub(crate) database: Vec<SinkMessage>,
@@ -324,8 +324,10 @@ impl Exchange {
     }
 
     /// The caller must drop outdated updates.
-    pub(crate) fn post_updates(&self, updates: &[GroupNews]) {
-        self.post(|mail| mail.groups.extend(updates.iter().map(|update| (update.news.active.group, update.clone()))));
+    pub(crate) fn post_updates(&self, updates: &[GroupUpdate]) {
+        self.post(|mail| {
+            mail.groups.extend(updates.iter().map(|update| (update.config_update.active.group, update.clone())))
+        });
     }
 
     fn post(&self, put: impl Fn(&mut Mail)) {

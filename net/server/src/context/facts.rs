@@ -19,7 +19,7 @@ use quorate_resp as resp;
 
 use super::location::location_of;
 use super::resolver::Resolver;
-use crate::config::{Door, Endpoint, KeyId, Settings};
+use crate::config::{Endpoint, KeyId, ListenerName, Settings};
 use crate::io::transport::Address;
 
 /// A node's identity and settings, and the cluster layout at bootstrap. Only resolved peer addresses change later.
@@ -217,9 +217,9 @@ impl Facts {
     /// Returns where to reach one CPU of another node, or its control thread: its Unix socket if both share a folder, else
     /// its port.
     #[must_use]
-    pub fn peer_door(&self, node: NodeId, cpu: Option<CpuId>) -> Option<Address> {
+    pub fn peer_listener(&self, node: NodeId, cpu: Option<CpuId>) -> Option<Address> {
         let peer = self.settings.peers().iter().find(|peer| peer.id == node)?;
-        if let Some(path) = peer.unix_socket(Door::Peer, cpu) {
+        if let Some(path) = peer.unix_socket(ListenerName::Peer, cpu) {
             return Some(Address::Unix(path));
         }
         Some(Address::Tcp(listener_address(self.resolve(&peer.peer)?, cpu)?))
@@ -228,8 +228,8 @@ impl Facts {
     /// Returns where clients reach a node through shared memory, if it is on this machine.
     pub(crate) fn shared_address(&self, node: NodeId) -> Option<String> {
         let socket = match self.settings.peers().iter().find(|peer| peer.id == node) {
-            Some(peer) => peer.unix_socket(Door::Native, None),
-            None => self.settings.listen().unix_socket(Door::Native, None).filter(|_| node == self.node),
+            Some(peer) => peer.unix_socket(ListenerName::Native, None),
+            None => self.settings.listen().unix_socket(ListenerName::Native, None).filter(|_| node == self.node),
         };
         let path = std::path::absolute(Address::Unix(socket?).shared_path()?).ok()?;
         Some(format!("{}{}", crate::client::shm::SCHEME, path.to_str()?))
@@ -289,8 +289,11 @@ fn engine_config(settings: &Settings, cpu_count: u16) -> EngineConfig {
         waiters_max: limits.waiters_len_max,
         window_bytes: usize::try_from(settings.replication().window_bytes).unwrap_or(usize::MAX),
         copy_rate: usize::try_from(settings.replication().copy_rate).unwrap_or(usize::MAX),
+        has_adaptive_copy_rate: !settings.is_explicit(KeyId::CopyRate),
+        batch_interval: if settings.has_lazy_followers() { default.batch_interval } else { Duration::ZERO },
         request_timeout: limits.request_timeout,
         read_lease: settings.replication().read_lease,
+        is_lease_adaptive: !settings.has_fixed_lease(),
         quorum_silence: default.quorum_silence.max(quorum_silence(settings)),
         repair: settings.replication().repair,
         ..default

@@ -174,7 +174,7 @@ pub(crate) fn rejection(
         (Role::Peer, ListenerKind::Peer) | (Role::Control, ListenerKind::Control) => None,
     };
     if let Some(text) = wrong_listener {
-        return Some((RejectCode::NoSuchDoor, [0; 2], text));
+        return Some((RejectCode::WrongListener, [0; 2], text));
     }
     if hello.identity.zip(shared.identity()).is_some_and(|(theirs, ours)| theirs != ours) {
         return identity_rejection(facts, shared.identity(), hello, listener);

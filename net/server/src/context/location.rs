@@ -5,15 +5,16 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use nix::net::if_::InterfaceFlags;
 use quorate_engine::control::directory::Location;
 
-use crate::config::{Door, Endpoint, Settings};
+use crate::config::{Endpoint, ListenerName, Settings};
 
 pub(crate) fn location_of(settings: &Settings) -> Location {
     let address = |listener| {
         let bound = settings.listen().base(listener);
         settings.advertised(listener).unwrap_or_else(|| without_wildcard(settings, bound)).to_string()
     };
-    let [peer, resp, native] = [Door::Peer, Door::Resp, Door::Native].map(address);
-    let is_explicit = settings.advertised(Door::Resp).is_some() || settings.advertised(Door::Native).is_some();
+    let [peer, resp, native] = [ListenerName::Peer, ListenerName::Resp, ListenerName::Native].map(address);
+    let is_explicit =
+        settings.advertised(ListenerName::Resp).is_some() || settings.advertised(ListenerName::Native).is_some();
     Location { peer, resp, native, is_explicit, has_joined: settings.has_joined() }
 }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use quorate_engine::control::directory::{Directory, Listing};
-use quorate_engine::control::roster::Doors;
+use quorate_engine::control::roster::ListenerAddresses;
 use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{CpuId, NodeId};
 
@@ -34,7 +34,11 @@ impl Members {
     }
 
     /// Merges the roster of a core below feature version 3 with the configuration.
-    pub(crate) fn from_roster(facts: &Facts, listeners: &BTreeMap<NodeId, Doors>, removed: &[NodeId]) -> Self {
+    pub(crate) fn from_roster(
+        facts: &Facts,
+        listeners: &BTreeMap<NodeId, ListenerAddresses>,
+        removed: &[NodeId],
+    ) -> Self {
         let nodes = listeners.iter().map(|(node, listeners)| (*node, listeners.into())).collect();
         let voters = facts.settings.core_nodes().to_vec();
         Self::from_directory(facts, &Directory { nodes, voters, removed: removed.to_vec(), ..Directory::default() })
@@ -89,7 +93,7 @@ impl Members {
             Some(listing) => {
                 Some(Address::Tcp(listener_address(facts.resolve(&Endpoint::parse(&listing.location.peer)?)?, cpu)?))
             }
-            None => facts.peer_door(node, cpu).filter(|_| self.contains(node)),
+            None => facts.peer_listener(node, cpu).filter(|_| self.contains(node)),
         }
     }
 }
@@ -118,7 +122,8 @@ mod tests {
         let settings = Config::from_text("node.toml", text).build().expect("a correct file");
         let facts = Facts::new(settings, Instant(0)).expect("they fit together");
         let address = |ip: [u8; 4], port: u16| SocketAddr::from((ip, port));
-        let listeners = |ip| Doors { resp: address(ip, 7400), native: address(ip, 7500), peer: address(ip, 7600) };
+        let listeners =
+            |ip| ListenerAddresses { resp: address(ip, 7400), native: address(ip, 7500), peer: address(ip, 7600) };
         let roster = [(NodeId(2), listeners([10, 0, 0, 2])), (NodeId(4), listeners([10, 0, 0, 4]))].into();
         let members = Members::from_roster(&facts, &roster, &[NodeId(3)]);
         assert!(members.nodes().map(|(node, _)| node.0).eq([1, 2, 4]));

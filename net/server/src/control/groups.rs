@@ -10,7 +10,7 @@ use quorate_engine::control::retries::Retries;
 use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{GroupId, ReplicaId};
 use quorate_engine::partition::{ByGroup, PartitionMap, first_group};
-use quorate_engine::router::GroupNews;
+use quorate_engine::router::GroupUpdate;
 use quorate_engine::serving::incarnation_names;
 use quorate_engine::slots::SlotMap;
 
@@ -20,7 +20,7 @@ use super::env::Env;
 pub(super) struct Groups {
     partitions: SlotMap,
     /// The last update of each group.
-    latest: ByGroup<Option<GroupNews>>,
+    latest: ByGroup<Option<GroupUpdate>>,
     retries: Retries,
     /// By first group.
     maps: FlatMap<GroupId, Arc<PartitionMap>>,
@@ -51,12 +51,13 @@ impl Groups {
     }
 
     /// Returns whether the update is new, and about a live group.
-    pub(super) fn record(&mut self, update: &GroupNews) -> bool {
-        let group = update.news.active.group;
+    pub(super) fn record(&mut self, update: &GroupUpdate) -> bool {
+        let group = update.config_update.active.group;
         let first = first_group(self.partitions, group);
         update.map.iter().for_each(|map| self.record_map(map));
         if !self.is_live(group) {
-            let is_salvaged = update.news.pending.as_ref().is_some_and(|change| change.kind == ChangeKind::Salvage);
+            let is_salvaged =
+                update.config_update.pending.as_ref().is_some_and(|change| change.kind == ChangeKind::Salvage);
             self.to_offer.extend(is_salvaged.then_some(first));
             return false;
         }
@@ -65,7 +66,7 @@ impl Groups {
             return false;
         }
         let known = self.latest.entry(group);
-        let is_new = known.as_ref().map_or(0, |known| known.news.version) < update.news.version;
+        let is_new = known.as_ref().map_or(0, |known| known.config_update.version) < update.config_update.version;
         if is_new {
             *known = Some(update.clone());
             self.record_loss(group, &update.missing);
@@ -97,16 +98,16 @@ impl Groups {
     }
 
     /// Returns the last update of each live group.
-    pub(super) fn latest(&self) -> impl Iterator<Item = &GroupNews> {
-        self.latest.values().flatten().filter(|update| self.is_live(update.news.active.group))
+    pub(super) fn latest(&self) -> impl Iterator<Item = &GroupUpdate> {
+        self.latest.values().flatten().filter(|update| self.is_live(update.config_update.active.group))
     }
 
     /// Whether an update of a live group agrees with that group's slots. An engine would take requests for any that it names.
-    fn fits(&self, GroupNews { news, map, .. }: &GroupNews) -> bool {
-        let (group, first) = (news.active.group, first_group(self.partitions, news.active.group));
+    fn fits(&self, GroupUpdate { config_update, map, .. }: &GroupUpdate) -> bool {
+        let (group, first) = (config_update.active.group, first_group(self.partitions, config_update.active.group));
         let successor = self.maps.get(&first).and_then(|map| map.get(group));
         let slots = successor.map_or_else(|| self.partitions.slots_of(first), |successor| successor.slots);
-        let mut configs = news.pending.iter().map(|change| &change.config).chain([&news.active]);
+        let mut configs = config_update.pending.iter().map(|change| &change.config).chain([&config_update.active]);
         map.as_ref().is_none_or(|map| map.fits(self.partitions))
             && configs.all(|config| (config.group, config.slots) == (group, slots))
     }
@@ -146,7 +147,7 @@ impl Groups {
 #[cfg(test)]
 mod tests {
     use quorate_engine::config::GroupConfig;
-    use quorate_engine::control::record::{Change, News};
+    use quorate_engine::control::record::{Change, ConfigUpdate};
     use quorate_engine::partition::{Origin, Successor};
 
     use super::*;
@@ -161,8 +162,9 @@ mod tests {
         let mut groups = Groups::new(partitions);
         let mut record = |active: &GroupConfig, pending: Option<&GroupConfig>, map| {
             let pending = pending.map(|config| Change { config: config.clone(), kind: ChangeKind::Takeover });
-            let news = Arc::new(News { version: 1, active: active.clone(), pending, learners: Vec::new() });
-            groups.record(&GroupNews { news, missing: Arc::default(), is_closing: false, map })
+            let config_update =
+                Arc::new(ConfigUpdate { version: 1, active: active.clone(), pending, learners: Vec::new() });
+            groups.record(&GroupUpdate { config_update, missing: Arc::default(), is_closing: false, map })
         };
         assert!(!record(&wide, None, None));
         assert!(!record(&own, Some(&wide), None));

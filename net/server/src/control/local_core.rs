@@ -16,8 +16,9 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::control::core::{
-    BufferedStore, Core, CoreInput, CoreOutput, CoreSettings, Era, EraId, EraStore as _, Place, Standing, known,
+use quorate_engine::control::consensus::{
+    BufferedStore, Core, CoreConfig, CoreConfigId, CoreInput, CoreOutput, CoreSettings, CoreStore as _, Place,
+    Standing, known,
 };
 use quorate_engine::control::founding::Founding;
 use quorate_engine::control::operation::Operation;
@@ -91,7 +92,7 @@ enum Role {
     /// With a blank store.
     Joining(Store),
     /// With the configuration that has no store of this node.
-    Demoted(Store, Box<Era>),
+    Demoted(Store, Box<CoreConfig>),
     Restoring(Box<Restoring>),
     Voting(Box<Voter>, Store),
     /// With the time of the next attempt to resume.
@@ -101,7 +102,7 @@ enum Role {
 impl LocalCore {
     /// Resumes the role recorded in `store`.
     pub(crate) fn new(facts: &Facts, store: Store, is_voter: bool) -> Self {
-        if is_voter && store.era().is_none() && store.usage() == Use::Join {
+        if is_voter && store.core_config().is_none() && store.usage() == Use::Join {
             tracing::warn!(
                 node = facts.node.0,
                 "this core node has an empty store, so it serves data but does not vote; if it lost its disk, run `quorate \
@@ -138,8 +139,8 @@ impl LocalCore {
             }
             ToCore::Ask { from, group, ask } => CoreInput::Ask { from, group, ask },
             ToCore::Operate { from, number, operation } => CoreInput::Operate { from, number, operation },
-            ToCore::Consensus { era, message } => CoreInput::Message { from: node, era, message },
-            ToCore::Era(era) => return self.handle_era(env, net, node, era),
+            ToCore::Consensus { core_config, message } => CoreInput::Message { from: node, core_config, message },
+            ToCore::CoreConfig(core_config) => return self.handle_config(env, net, node, core_config),
             ToCore::Load { from, report } => {
                 return self.drive(env, net, |core| core.balancer_mut().record_load(env.now, from, report));
             }
@@ -256,7 +257,7 @@ impl LocalCore {
             Role::Demoted(store, _) | Role::Voting(_, store) => store,
             Role::Restoring(restoring) => restoring.store(),
         };
-        Some(Founding::of(&store.era()?, known(store).as_ref()))
+        Some(Founding::of(&store.core_config()?, known(store).as_ref()))
     }
 
     /// See [`Store::failure`].
@@ -287,7 +288,7 @@ impl LocalCore {
         let (Some(core), Some(node), Some(store)) = (self.voter(), peer.node, peer.store) else { return false };
         let is_current = peer.replica.is_some() && peer.replica == core.state().and_then(|state| state.current(node));
         // A bootstrapping process learns that the cluster exists, and exits.
-        let is_unknown = core.era().stores.get(&node).is_some_and(|known| *known != store.number)
+        let is_unknown = core.core_config().stores.get(&node).is_some_and(|known| *known != store.number)
             && !matches!(store.place, Place::Founding(_));
         is_unknown && !is_current && core.is_heard(node, now)
     }
@@ -298,9 +299,9 @@ impl LocalCore {
             Role::None | Role::Suspended(_) => return None,
             Role::Bootstrapping(store, _) => (store, Place::Founding(env.facts.founders())),
             Role::Joining(store) => (store, store.pledge().map_or(Place::Joining, |pledge| Place::Pledged(pledge.to))),
-            Role::Demoted(store, era) => (store, Place::In(era.id())),
+            Role::Demoted(store, core_config) => (store, Place::In(core_config.id())),
             Role::Restoring(restoring) => return Some(restoring.status().into()),
-            Role::Voting(core, store) => (store, Place::In(core.era().id())),
+            Role::Voting(core, store) => (store, Place::In(core.core_config().id())),
         };
         Some(Standing { number: store.number(), place }.into())
     }
@@ -314,7 +315,7 @@ impl LocalCore {
             Role::Joining(_) => CoreRole::Joining,
             Role::Restoring(_) => CoreRole::Restoring,
             Role::Suspended(_) => CoreRole::Suspended,
-            Role::Voting(core, _) => CoreRole::Voting(core.era().number),
+            Role::Voting(core, _) => CoreRole::Voting(core.core_config().number),
         };
         // Core nodes send each other their store status when they connect, unless they are suspended.
         let has_store = |node| net.peers().any(|peer| peer.node == Some(node) && peer.store.is_some());
@@ -339,7 +340,7 @@ impl LocalCore {
         net.peer(index).store = Some(status);
         if !net.other_core_nodes().contains(&node) {
             // It offers its store, or has missed a change of voters, or this node has.
-            self.show_later_era(net, node, status);
+            self.show_later_config(net, node, status);
             return self.input(env, net, CoreInput::Standing { from: node, standing: status });
         }
         if self.is_duplicate(env.now, net.peer(index)) {
@@ -353,8 +354,12 @@ impl LocalCore {
             net.reply(index, &FromCore::Store(own));
         }
         // The peer may not be the process at its node's address, so reply on this connection.
-        if let Some(era) = self.voter().map(Core::era).filter(|era| status.place.era().number < era.number) {
-            net.reply(index, &FromCore::Era(Box::new(era.clone())));
+        if let Some(core_config) = self
+            .voter()
+            .map(Core::core_config)
+            .filter(|core_config| status.place.core_config().number < core_config.number)
+        {
+            net.reply(index, &FromCore::CoreConfig(Box::new(core_config.clone())));
         }
         self.input(env, net, CoreInput::Connected(node));
         self.handle_store(env, net, node, status);
@@ -367,7 +372,7 @@ impl LocalCore {
         match &mut self.role {
             Role::None | Role::Suspended(_) => {}
             Role::Joining(_) => self.pledge(env, net, status),
-            Role::Demoted(..) => self.show_later_era(net, node, status),
+            Role::Demoted(..) => self.show_later_config(net, node, status),
             Role::Restoring(restoring) => {
                 restoring.record(node, status);
                 self.try_form(env, net);
@@ -385,7 +390,7 @@ impl LocalCore {
                         "this core node would create the cluster with other nodes; list the same nodes in [[peers]] \
                          everywhere and restart it"
                     );
-                } else if place.era().number == 0 && is_first_report() {
+                } else if place.core_config().number == 0 && is_first_report() {
                     tracing::warn!(
                         node = node.0,
                         "this core node has no cluster and was started without --create; if the cluster is new, \
@@ -394,18 +399,18 @@ impl LocalCore {
                 }
             }
             Role::Voting(core, _) => {
-                if core.era().stores.get(&node).is_none_or(|known| *known == number) {
+                if core.core_config().stores.get(&node).is_none_or(|known| *known == number) {
                     self.unknown_stores.remove(&node);
                 } else if is_first_report() {
-                    let eras = [core.era().id(), place.era()];
-                    self.log_unknown_store(node, eras);
+                    let core_configs = [core.core_config().id(), place.core_config()];
+                    self.log_unknown_store(node, core_configs);
                 }
                 self.input(env, net, CoreInput::Standing { from: node, standing: status });
             }
         }
     }
 
-    fn log_unknown_store(&self, node: NodeId, [own, theirs]: [EraId; 2]) {
+    fn log_unknown_store(&self, node: NodeId, [own, theirs]: [CoreConfigId; 2]) {
         if theirs.number >= own.number.max(1) && theirs.restored_from != own.restored_from {
             return tracing::error!(
                 node = node.0,
@@ -429,21 +434,23 @@ impl LocalCore {
     }
 
     /// Handles the configuration reported by another core node.
-    pub(super) fn handle_era(&mut self, env: &Env, net: &mut Network, node: NodeId, era: Box<Era>) {
+    pub(super) fn handle_config(&mut self, env: &Env, net: &mut Network, node: NodeId, core_config: Box<CoreConfig>) {
         match &mut self.role {
             Role::Bootstrapping(_, bootstrap) => {
-                bootstrap.record_era(node, era);
+                bootstrap.record_config(node, core_config);
                 self.try_form(env, net);
             }
-            Role::Joining(store) if era.admits(env.facts.node, store.number(), store.pledge()) => {
+            Role::Joining(store) if core_config.admits(env.facts.node, store.number(), store.pledge()) => {
                 let store = store.clone();
-                self.become_voter(env, net, store, *era);
+                self.become_voter(env, net, store, *core_config);
             }
-            Role::Demoted(store, last) if era.follows(last) && era.names(env.facts.node, store.number()) => {
+            Role::Demoted(store, last)
+                if core_config.follows(last) && core_config.names(env.facts.node, store.number()) =>
+            {
                 let store = store.clone();
-                self.become_voter(env, net, store, *era);
+                self.become_voter(env, net, store, *core_config);
             }
-            Role::Voting(..) => self.input(env, net, CoreInput::Era { from: node, era }),
+            Role::Voting(..) => self.input(env, net, CoreInput::CoreConfig { from: node, core_config }),
             Role::None | Role::Joining(_) | Role::Demoted(..) | Role::Restoring(_) | Role::Suspended(_) => {}
         }
     }
@@ -469,25 +476,25 @@ impl LocalCore {
                                    start it without --create and run `quorate core replace`";
                     return env.shared.fail(FailureKind::Rejected, message);
                 }
-                Outcome::Agreed(era) => {
+                Outcome::Agreed(core_config) => {
                     // A new cluster may start at the latest version, without a round of confirmations.
                     store.require(FeatureVersion::LATEST);
                     tracing::info!(node = env.facts.node.0, "all core nodes are present; creating the cluster");
-                    Some((store.clone(), *era))
+                    Some((store.clone(), *core_config))
                 }
             },
             Role::Restoring(restoring) => restoring.try_finish(env),
             Role::None | Role::Joining(_) | Role::Demoted(..) | Role::Voting(..) | Role::Suspended(_) => None,
         };
-        if let Some((store, era)) = formed {
-            self.become_voter(env, net, store, era);
+        if let Some((store, core_config)) = formed {
+            self.become_voter(env, net, store, core_config);
         }
     }
 
-    fn become_voter(&mut self, env: &Env, net: &mut Network, mut store: Store, era: Era) {
-        store.begin_era(&era);
-        tracing::info!(node = env.facts.node.0, era = era.number, "joined the consistent core");
-        self.role = Role::voting(&env.facts, store, era);
+    fn become_voter(&mut self, env: &Env, net: &mut Network, mut store: Store, core_config: CoreConfig) {
+        store.begin_config(&core_config);
+        tracing::info!(node = env.facts.node.0, era = core_config.number, "joined the consistent core");
+        self.role = Role::voting(&env.facts, store, core_config);
         self.topology.repeat();
         // Both ends must treat earlier messages as lost.
         self.announce_store(env, net);
@@ -544,9 +551,11 @@ impl LocalCore {
 
 impl Role {
     fn new(facts: &Facts, store: Store) -> Self {
-        match (store.era(), store.usage()) {
-            (Some(era), _) if !era.stores.contains_key(&facts.node) => Self::Demoted(store, Box::new(era)),
-            (Some(era), _) => Self::voting(facts, store, era),
+        match (store.core_config(), store.usage()) {
+            (Some(core_config), _) if !core_config.stores.contains_key(&facts.node) => {
+                Self::Demoted(store, Box::new(core_config))
+            }
+            (Some(core_config), _) => Self::voting(facts, store, core_config),
             (None, Use::Found) => {
                 let bootstrap = Bootstrap::new((facts.node, store.number()), facts.settings.core_nodes());
                 Self::Bootstrapping(store, bootstrap)
@@ -558,12 +567,12 @@ impl Role {
         }
     }
 
-    fn voting(facts: &Facts, store: Store, era: Era) -> Self {
-        let (me, nodes) = (facts.node, era.stores.keys().copied().collect());
+    fn voting(facts: &Facts, store: Store, core_config: CoreConfig) -> Self {
+        let (me, nodes) = (facts.node, core_config.stores.keys().copied().collect());
         let (birth, suspicion, patience) = (facts.birth(), facts.settings.replication().suspicion, facts.patience());
         // A core election must finish within the suspicion timeout, whatever its value.
         let round = (suspicion * 4 / 15).min(ROUND_MAX);
-        let settings = CoreSettings { me, nodes, era, birth, suspicion, patience, round };
+        let settings = CoreSettings { me, nodes, core_config, birth, suspicion, patience, round };
         store.survive_write_failures();
         let mut core = Core::new(settings, BufferedStore::new(store.clone()), clock::now());
         if facts.settings.is_explicit(KeyId::Suspicion) {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use quorate_client::wire::{Hello, Role};
 use quorate_engine::control::directory::Directory;
 use quorate_engine::control::founding::{ClusterIdentity, Founding};
-use quorate_engine::control::roster::Doors;
+use quorate_engine::control::roster::ListenerAddresses;
 use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::{Incarnation, NodeId};
 
@@ -145,7 +145,7 @@ impl Membership {
 
     /// Returns the identity that the cluster of this node's store or data gets at its upgrade, if it has either.
     fn expected_identity(&self, core: &LocalCore) -> Option<ClusterIdentity> {
-        let voting = core.voter().map(|voter| Founding::of(voter.era(), voter.state()));
+        let voting = core.voter().map(|voter| Founding::of(voter.core_config(), voter.state()));
         voting.as_ref().or(self.founding()).or(self.stored.as_ref()).map(Founding::expected_identity)
     }
 
@@ -200,7 +200,7 @@ impl Membership {
         &mut self,
         env: &Env,
         version: u64,
-        nodes: &BTreeMap<NodeId, Doors>,
+        nodes: &BTreeMap<NodeId, ListenerAddresses>,
         removed: &[NodeId],
     ) {
         if version > self.roster_version && self.directory.is_none() {
@@ -289,7 +289,7 @@ pub(super) fn check_peer(env: &Env, net: &mut Network, core: &LocalCore, index: 
     let (voters, peer) = (net.other_core_nodes(), net.peer(index));
     let (Some(node), Some(voter)) = (peer.node.filter(|node| !voters.contains(node)), core.voter()) else { return };
     let Some(store) = core.store_info(env) else { return };
-    let founding = Founding::of(voter.era(), voter.state()).or_identity(env.shared.identity());
+    let founding = Founding::of(voter.core_config(), voter.state()).or_identity(env.shared.identity());
     let mut is_foreign = peer.founding.as_ref().is_some_and(|theirs| !theirs.accepts(&founding));
     if (is_foreign || peer.was_registered) && voters.is_empty() && !core.has_registered(node) {
         halt(env, node);

@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 use omnipaxos::messages::Message;
 use quorate_client::wire::Control;
 use quorate_engine::control::balance::LoadReport;
-use quorate_engine::control::core::{Entry, Era, EraId, Standing};
+use quorate_engine::control::consensus::{CoreConfig, CoreConfigId, Entry, Standing};
 use quorate_engine::control::detector::Heartbeat;
 use quorate_engine::control::founding::Founding;
 use quorate_engine::control::journal::Recorded;
 use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::control::passwords::Passwords;
-use quorate_engine::control::record::{Ask, News};
-use quorate_engine::control::roster::{Doors, Unwelcome};
+use quorate_engine::control::record::{Ask, ConfigUpdate};
+use quorate_engine::control::roster::{ListenerAddresses, RegistrationError};
 use quorate_engine::control::state::{MachineStatus, Resumption, State};
 use quorate_engine::control::tolerance::Tolerance;
 use quorate_engine::control::upgrade::{OLDEST, UpgradeStatus};
@@ -24,7 +24,7 @@ use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::partition::PartitionMap;
 use quorate_engine::quorum::QuorumPolicy;
-use quorate_engine::router::GroupNews;
+use quorate_engine::router::GroupUpdate;
 use quorate_engine::topology::Beacon;
 use serde::{Deserialize, Serialize};
 
@@ -86,9 +86,14 @@ pub(super) enum ToCore {
     /// The first message between core nodes.
     Store(StoreInfo),
     /// The sending core node's configuration.
-    Era(Box<Era>),
+    #[serde(rename = "Era")]
+    CoreConfig(Box<CoreConfig>),
     /// A consensus message, and the configuration in which it was sent.
-    Consensus { era: EraId, message: Box<Message<Entry>> },
+    Consensus {
+        #[serde(rename = "era")]
+        core_config: CoreConfigId,
+        message: Box<Message<Entry>>,
+    },
 }
 
 impl ToCore {
@@ -114,7 +119,8 @@ pub(super) enum FromCore {
     /// Answers [`ToCore::Store`], and is the first message to a node outside the core.
     Store(StoreInfo),
     /// The sender's configuration, for a core node that has an earlier one or none.
-    Era(Box<Era>),
+    #[serde(rename = "Era")]
+    CoreConfig(Box<CoreConfig>),
     /// The recipient's store is unknown, and another process of its node is alive. The recipient disconnects.
     Occupied,
     /// Answers [`ToCore::Register`].
@@ -136,7 +142,8 @@ pub(super) enum FromCore {
     /// Answers [`ToCore::Operate`].
     Operated { to: ReplicaId, number: u64, outcome: Outcome },
     /// The recipient may not join the cluster, or must leave it.
-    Unwelcome(Unwelcome),
+    #[serde(rename = "Unwelcome")]
+    Rejected(RegistrationError),
     /// The cluster's members and settings.
     Roster(Box<Roster>),
     /// Answers [`ToCore::Join`].
@@ -167,10 +174,11 @@ pub(super) enum FromCore {
     #[serde(rename = "News")]
     Update {
         group: GroupId,
-        news: Box<News>,
+        #[serde(rename = "news")]
+        config_update: Box<ConfigUpdate>,
         /// Members that are gone, if the group cannot be led again without them.
         missing: Vec<ReplicaId>,
-        /// See [`GroupNews`].
+        /// See [`GroupUpdate`].
         #[serde(default, skip_serializing_if = "core::ops::Not::not")]
         is_closing: bool,
         /// The groups of its partition, if that has been split.
@@ -185,7 +193,7 @@ pub(super) struct Roster {
     pub(super) version: u64,
     /// The addresses that nodes have announced.
     #[serde(rename = "doors")]
-    pub(super) listeners: BTreeMap<NodeId, Doors>,
+    pub(super) listeners: BTreeMap<NodeId, ListenerAddresses>,
     pub(super) removed: Vec<NodeId>,
     /// The upgrade status, with the index of the core's next event. Version 1 neither sends nor reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -215,7 +223,7 @@ impl FromCore {
         let (roster, index, status) = (state.roster(), state.journal().next(), state.upgrade_status());
         Self::Roster(Box::new(Roster {
             version: roster.version(),
-            listeners: roster.doors().clone(),
+            listeners: roster.listeners().clone(),
             removed: roster.removed().iter().copied().collect(),
             quorums: state.quorum_policy().map(|policy| (index, policy)),
             users: Some((index, rules_of(state))),
@@ -229,10 +237,10 @@ impl FromCore {
 
     /// Returns the full state, for a node that has just connected.
     pub(super) fn snapshot(state: &State, node: NodeId) -> impl Iterator<Item = Self> {
-        let removed = state.roster().removed().contains(&node).then_some(Self::Unwelcome(Unwelcome::Removed));
+        let removed = state.roster().removed().contains(&node).then_some(Self::Rejected(RegistrationError::Removed));
         let current = state.latest(node).map(|replica| Self::Current { replica });
-        let updates = state.groups().filter_map(|record| state.news(record.active().group));
-        let updates: Vec<GroupNews> = updates.map(|update| GroupNews::of(state, update)).collect();
+        let updates = state.groups().filter_map(|record| state.config_update(record.active().group));
+        let updates: Vec<GroupUpdate> = updates.map(|update| GroupUpdate::of(state, update)).collect();
         removed.into_iter().chain(current).chain([Self::roster(state)]).chain(updates::messages(&updates))
     }
 }

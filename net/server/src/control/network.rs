@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use omnipaxos::messages::Message;
 use quorate_client::wire::{AddressList, BodyLimits, FrameReader, Hello, Reject, RejectCode, Stage};
-use quorate_engine::control::core::{Era, Standing};
+use quorate_engine::control::consensus::{CoreConfig, Standing};
 use quorate_engine::control::founding::Founding;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::flat::FlatMap;
@@ -398,10 +398,12 @@ impl Network {
     }
 
     /// Sends a core configuration over whichever connection there is: a node that has just become or ceased to be a voter has one.
-    pub(super) fn show_era(&mut self, node: NodeId, era: Box<Era>) {
+    pub(super) fn show_config(&mut self, node: NodeId, core_config: Box<CoreConfig>) {
         match self.links.get(&node).and_then(Link::usable) {
-            Some(conn) => self.send(conn, &ToCore::Era(era)),
-            None => self.publish(&FromCore::Era(era), |_, peer| peer.node == Some(node) && !peer.is_ignored),
+            Some(conn) => self.send(conn, &ToCore::CoreConfig(core_config)),
+            None => {
+                self.publish(&FromCore::CoreConfig(core_config), |_, peer| peer.node == Some(node) && !peer.is_ignored)
+            }
         }
     }
 

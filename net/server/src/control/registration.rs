@@ -6,7 +6,7 @@
 use std::io;
 use std::time::Duration;
 
-use quorate_engine::control::core::Core;
+use quorate_engine::control::consensus::Core;
 use quorate_engine::control::founding::Founding;
 use quorate_engine::control::operation::Operation;
 use quorate_engine::control::state::{Resumption, Saved, restore_operations};

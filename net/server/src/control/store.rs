@@ -19,8 +19,8 @@
 //! |---|---|---|
 //! | `about` | `format`, `cluster`, `node`, `number` | version of the format; whose file this is; 64 bits drawn when it was created |
 //! | `about` | `founding` | whether it may take part in the founding of a core |
-//! | `about` | `pledge` | from which store alone the core may be restored with it, if it has heard that; until it is in an era: [`Pledge`] |
-//! | `about` | `era` | the era of the core in which it takes part, once there is one: [`Era`] |
+//! | `about` | `pledge` | from which store alone the core may be restored with it, if it has heard that; until it is in a core configuration: [`Pledge`] |
+//! | `about` | `era` | the configuration of the core in which it takes part, once there is one: [`CoreConfig`] |
 //! | `registers` | `promise`, `accepted`, `decided`, `compacted`, `image`, `stop` | those of OmniPaxos, absent if not set |
 //! | `images` | `image` | from format 4 on, the image, unless `registers` still has one |
 //! | `log` | index, from 0 | an entry, from the index `compacted` on |
@@ -41,7 +41,7 @@ use std::sync::{Arc, OnceLock};
 
 use omnipaxos::ballot_leader_election::Ballot;
 use omnipaxos::storage::{StopSign, Storage, StorageOp, StorageResult};
-use quorate_engine::control::core::{Entry, Era, EraStore, Image, Pledge};
+use quorate_engine::control::consensus::{CoreConfig, CoreStore, Entry, Image, Pledge};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use redb::{
@@ -280,7 +280,7 @@ impl Store {
 
     /// Returns the core configuration that the store belongs to, if any.
     #[must_use]
-    pub fn era(&self) -> Option<Era> {
+    pub fn core_config(&self) -> Option<CoreConfig> {
         self.must(self.value(ABOUT, "era"))
     }
 
@@ -324,7 +324,7 @@ impl Store {
     fn check(&self) -> Result<(), Damage> {
         self.about::<bool>("founding")?;
         self.value::<Pledge>(ABOUT, "pledge")?;
-        let era = self.value::<Era>(ABOUT, "era")?;
+        let core_config = self.value::<CoreConfig>(ABOUT, "era")?;
         self.register::<Ballot>(PROMISE)?;
         self.register::<Ballot>(ACCEPTED)?;
         self.register::<StopSign>(STOP)?;
@@ -338,8 +338,8 @@ impl Store {
             (None, None | Some(Entry::Birth(_))) => compacted == 0,
             (Some(Image::Delta(_)), _) | (None, Some(Entry::Command { .. })) => false,
         };
-        // An era that is not the first one begins with an image.
-        if era.is_some_and(|era| era.start.is_some()) && image.is_none() {
+        // A core configuration that is not the first one begins with an image.
+        if core_config.is_some_and(|core_config| core_config.start.is_some()) && image.is_none() {
             Err(Damage::Contradiction { what: "its initial snapshot is missing" })
         } else if !begins {
             Err(Damage::Contradiction { what: "the first log entry is missing" })
@@ -434,13 +434,13 @@ impl Store {
     }
 }
 
-impl EraStore for Store {
+impl CoreStore for Store {
     fn require(&mut self, version: FeatureVersion) {
         self.mark(version);
     }
 
-    fn begin_era(&mut self, era: &Era) {
-        let ops = era.start.as_ref().map_or(Vec::new(), |start| {
+    fn begin_config(&mut self, core_config: &CoreConfig) {
+        let ops = core_config.start.as_ref().map_or(Vec::new(), |start| {
             vec![
                 StorageOp::SetCompactedIdx(1),
                 StorageOp::SetDecidedIndex(1),
@@ -457,7 +457,7 @@ impl EraStore for Store {
             remove_entries(&mut log, 0..u64::MAX)?;
             ops.into_iter().try_for_each(|op| perform(op, Encoding::Arrays, &mut registers, &mut log))?;
             let mut about = transaction.open_table(ABOUT)?;
-            about.insert("era", &*json::to_vec(era))?;
+            about.insert("era", &*json::to_vec(core_config))?;
             about.remove("pledge")?;
             Ok(())
         });

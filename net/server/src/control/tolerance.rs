@@ -27,10 +27,11 @@ impl ToleranceFeed {
         if was_healthy && core.is_resting() && core.silent(env.now).is_empty() {
             return;
         }
-        let era = core.era();
-        let votes =
-            |node| net.peers().any(|it| it.node == Some(node) && it.store.is_some_and(|it| era.names(node, it.number)));
-        let voters: Vec<_> = era.stores.keys().copied().collect();
+        let core_config = core.core_config();
+        let votes = |node| {
+            net.peers().any(|it| it.node == Some(node) && it.store.is_some_and(|it| core_config.names(node, it.number)))
+        };
+        let voters: Vec<_> = core_config.stores.keys().copied().collect();
         let voting = voters.iter().copied().filter(|node| *node == env.facts.node || votes(*node)).collect();
         let processes = net.peers().filter_map(|peer| Some((peer.node?, peer.replica))).chain([(env.facts.node, own)]);
         let mut silent = restarted(processes, |replica| state.is_current(replica));

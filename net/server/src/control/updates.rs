@@ -6,10 +6,10 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quorate_engine::control::record::News;
+use quorate_engine::control::record::ConfigUpdate;
 use quorate_engine::ids::ReplicaId;
 use quorate_engine::partition::PartitionMap;
-use quorate_engine::router::GroupNews;
+use quorate_engine::router::GroupUpdate;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
 use super::messages::FromCore;
@@ -19,18 +19,18 @@ const BATCH_LEN_MAX: usize = 256;
 
 /// The updates of several groups, in the order in which they were decided.
 #[derive(Debug)]
-pub(super) struct Batch(pub(super) Vec<GroupNews>);
+pub(super) struct Batch(pub(super) Vec<GroupUpdate>);
 
-type Update = (News, Vec<ReplicaId>, bool, Option<PartitionMap>);
+type Update = (ConfigUpdate, Vec<ReplicaId>, bool, Option<PartitionMap>);
 
 /// Returns the messages that carry `updates`.
-pub(super) fn messages(updates: &[GroupNews]) -> Vec<FromCore> {
+pub(super) fn messages(updates: &[GroupUpdate]) -> Vec<FromCore> {
     updates.chunks(BATCH_LEN_MAX).map(|batch| FromCore::Updates(Batch(batch.to_vec()))).collect()
 }
 
 impl Serialize for Batch {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let updates = self.0.iter().map(|it| (&*it.news, &*it.missing, it.is_closing, it.map.as_deref()));
+        let updates = self.0.iter().map(|it| (&*it.config_update, &*it.missing, it.is_closing, it.map.as_deref()));
         let bytes = postcard::to_vec(&updates.collect::<Vec<_>>()).map_err(ser::Error::custom)?;
         serializer.serialize_str(&STANDARD.encode(bytes))
     }
@@ -40,8 +40,8 @@ impl<'de> Deserialize<'de> for Batch {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let bytes = STANDARD.decode(String::deserialize(deserializer)?).map_err(de::Error::custom)?;
         let updates: Vec<Update> = postcard::from_bytes(&bytes).map_err(de::Error::custom)?;
-        let updates = updates.into_iter().map(|(news, missing, is_closing, map)| GroupNews {
-            news: news.into(),
+        let updates = updates.into_iter().map(|(config_update, missing, is_closing, map)| GroupUpdate {
+            config_update: config_update.into(),
             missing: missing.into(),
             is_closing,
             map: map.map(Into::into),
@@ -90,12 +90,19 @@ mod tests {
             })
         };
         let pending = json!({ "config": config(5), "kind": "Live" });
-        let news = json!({ "version": 9, "active": config(4), "pending": pending, "learners": [replica(2, 8)] });
+        let config_update =
+            json!({ "version": 9, "active": config(4), "pending": pending, "learners": [replica(2, 8)] });
         let map = json!([{ "group": 64, "slots": [0, 99], "origin": { "sources": [[0, 3]], "loss_gen": 0 } }]);
-        let single = json!({ "group": 64, "news": news, "missing": [replica(3, 6)], "is_closing": true, "map": map });
+        let single =
+            json!({ "group": 64, "news": config_update, "missing": [replica(3, 6)], "is_closing": true, "map": map });
         let single = serde_json::from_slice(json!({ "News": single }).to_string().as_bytes());
-        let Ok(FromCore::Update { news, missing, is_closing, map, .. }) = single else { panic!("{single:?}") };
-        let single = GroupNews { news: news.into(), missing: missing.into(), is_closing, map: map.map(Into::into) };
+        let Ok(FromCore::Update { config_update, missing, is_closing, map, .. }) = single else { panic!("{single:?}") };
+        let single = GroupUpdate {
+            config_update: config_update.into(),
+            missing: missing.into(),
+            is_closing,
+            map: map.map(Into::into),
+        };
         assert_eq!(written(&messages(&[single])), written(&messages(&updates)), "as release 0.1.6 sends it alone");
         assert_eq!(messages(&vec![updates[0].clone(); 1024]).len(), 4);
     }

@@ -352,7 +352,7 @@ impl PeerNode {
 mod tests {
     use std::net::SocketAddr;
 
-    use quorate_engine::control::roster::Doors;
+    use quorate_engine::control::roster::ListenerAddresses;
 
     use super::*;
     use crate::config::Config;
@@ -416,8 +416,8 @@ mod tests {
         let (stands, dialled) = (conn(), conn());
         peers.on_greeted(&facts, CPU, greeted(10, stands, Instant(0)));
         peers.on_dialling(NodeId(3), CPU, dialled);
-        let doors = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        let joined = Doors { resp: doors(1), native: doors(2), peer: doors(3) };
+        let listeners = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        let joined = ListenerAddresses { resp: listeners(1), native: listeners(2), peer: listeners(3) };
         let members = Members::from_roster(&facts, &[(NodeId(4), joined)].into(), &[NodeId(2), NodeId(3)]);
         assert_eq!(peers.follow(&facts, &members), (vec![replica(10)], vec![stands, dialled]));
         assert_eq!(peers.to_dial(&facts, CPU, Instant(0)), [(NodeId(4), CPU)]);

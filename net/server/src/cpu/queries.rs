@@ -266,7 +266,7 @@ pub(super) fn administer_quorums(shard: &mut Shard, front: &mut Front, origin: O
         }
         _ => {
             let is_settled = |group| {
-                shard.table().news(group).is_some_and(|update| {
+                shard.table().config_update(group).is_some_and(|update| {
                     let quorums = (update.active.members.len(), update.active.write_quorum);
                     quorums == (config.replicas(), config.write_quorum())
                         && update.pending.is_none()

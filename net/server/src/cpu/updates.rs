@@ -117,7 +117,7 @@ fn record_led_slots(shard: &Shard, front: &Front) {
 }
 
 fn reconfigure(shard: &mut Shard, front: &mut Front, group: GroupId) {
-    if let Some(update) = shard.table().news(group) {
+    if let Some(update) = shard.table().config_update(group) {
         update.learners.iter().for_each(|learner| front.peers.on_learner(*learner));
     }
     shard.reconfigure(front, group);

@@ -42,7 +42,7 @@ use quorate_engine::time::Instant;
 use ring::hmac;
 
 use crate::config::security::{Mode, Protection};
-use crate::config::{Door, Settings};
+use crate::config::{ListenerName, Settings};
 use crate::io::clock;
 use crate::io::transport::{Layer, PeerAddr};
 use certificates::Credentials;
@@ -136,7 +136,7 @@ impl Security {
     }
 
     pub(crate) fn has_peer_credentials(&self) -> bool {
-        self.allows(Door::Peer, Method::Tls) || self.allows(Door::Peer, Method::Secret)
+        self.allows(ListenerName::Peer, Method::Tls) || self.allows(ListenerName::Peer, Method::Secret)
     }
 
     pub(crate) fn requires_peer_credentials(&self) -> bool {
@@ -145,7 +145,7 @@ impl Security {
 
     /// Whether a node without a certificate or the secret must prove the key or the password.
     pub(crate) fn requires_password(&self) -> bool {
-        self.allows(Door::Peer, Method::Password) && self.keyring.demands_proof()
+        self.allows(ListenerName::Peer, Method::Password) && self.keyring.demands_proof()
     }
 
     /// Reads the files of `[tls]` for new connections; `false` if there are none. After an error the previous ones stay in use.
@@ -162,12 +162,12 @@ impl Security {
     }
 
     /// Returns the layer for a connection that `listener` has accepted, if it needs one.
-    pub(crate) fn accept(self: &Arc<Self>, listener: Door, peer: PeerAddr) -> Option<Box<dyn Layer>> {
+    pub(crate) fn accept(self: &Arc<Self>, listener: ListenerName, peer: PeerAddr) -> Option<Box<dyn Layer>> {
         // File permissions guard a Unix socket.
-        let is_local_client = peer == PeerAddr::Unix && listener != Door::Peer;
+        let is_local_client = peer == PeerAddr::Unix && listener != ListenerName::Peer;
         let is_protected = self.allows(listener, Method::Tls)
             || self.allows(listener, Method::Secret)
-            || (listener == Door::Peer && self.password_method().is_some());
+            || (listener == ListenerName::Peer && self.password_method().is_some());
         (is_protected && !is_local_client).then(|| Box::new(Handshake::accept(Arc::clone(self), listener, peer)) as _)
     }
 
@@ -175,7 +175,8 @@ impl Security {
     pub(crate) fn dial(self: &Arc<Self>, node: NodeId) -> Option<Box<dyn Layer>> {
         let failed = self.recent_failure(node);
         let weakest = self.password_method().filter(|_| self.requires_password()).unwrap_or(Method::Plaintext);
-        let allowed = [Method::Tls, Method::Secret, weakest].into_iter().filter(|it| self.allows(Door::Peer, *it));
+        let allowed =
+            [Method::Tls, Method::Secret, weakest].into_iter().filter(|it| self.allows(ListenerName::Peer, *it));
         let method = allowed.clone().find(|method| Some(*method) > failed).or(allowed.max())?;
         (method != Method::Plaintext).then(|| Box::new(Handshake::dial(Arc::clone(self), node, method)) as _)
     }
@@ -183,10 +184,10 @@ impl Security {
     /// As [`Self::accept`], for the control listener. Also returns the proof that a new node owes, if it owes one.
     pub(crate) fn accept_control(self: &Arc<Self>, peer: PeerAddr) -> (Option<Box<dyn Layer>>, Option<Proof>) {
         if self.keyring.password().is_none() || self.requires_peer_credentials() {
-            return (self.accept(Door::Peer, peer), None);
+            return (self.accept(ListenerName::Peer, peer), None);
         }
         let proof = Proof::default();
-        let handshake = Handshake::accept(Arc::clone(self), Door::Peer, peer).with_proof(proof.clone());
+        let handshake = Handshake::accept(Arc::clone(self), ListenerName::Peer, peer).with_proof(proof.clone());
         (Some(Box::new(handshake)), Some(proof))
     }
 
@@ -228,7 +229,7 @@ impl Security {
     }
 
     /// Counts and logs a failed handshake. `why` must not depend on the other end's address.
-    pub(crate) fn record_failure(&self, listener: Door, from: &dyn std::fmt::Display, why: &str) {
+    pub(crate) fn record_failure(&self, listener: ListenerName, from: &dyn std::fmt::Display, why: &str) {
         self.record_failure_at(listener.name(), from, why);
     }
 
@@ -249,13 +250,15 @@ impl Security {
         }
     }
 
-    fn allows(&self, listener: Door, method: Method) -> bool {
+    fn allows(&self, listener: ListenerName, method: Method) -> bool {
         let protection = &self.protection;
         match (listener, method) {
-            (Door::Peer, Method::Tls) => protection.peer_tls != Mode::Off,
-            (Door::Peer, Method::Secret) => self.secret.is_some() && protection.peer_tls != Mode::Required,
-            (Door::Peer, Method::KeyOrPassword | Method::Password) => !protection.authenticates_peers(),
-            (Door::Peer, Method::Plaintext) => !protection.authenticates_peers() && !self.keyring.demands_proof(),
+            (ListenerName::Peer, Method::Tls) => protection.peer_tls != Mode::Off,
+            (ListenerName::Peer, Method::Secret) => self.secret.is_some() && protection.peer_tls != Mode::Required,
+            (ListenerName::Peer, Method::KeyOrPassword | Method::Password) => !protection.authenticates_peers(),
+            (ListenerName::Peer, Method::Plaintext) => {
+                !protection.authenticates_peers() && !self.keyring.demands_proof()
+            }
             (_, Method::Tls) => protection.client_tls != Mode::Off,
             (_, Method::Secret | Method::KeyOrPassword | Method::Password) => false,
             (_, Method::Plaintext) => protection.client_tls != Mode::Required,
@@ -268,7 +271,7 @@ impl Security {
             Some(_) => Method::KeyOrPassword,
             None => self.keyring.password_key().map(|_| Method::Password)?,
         };
-        self.allows(Door::Peer, method).then_some(method)
+        self.allows(ListenerName::Peer, method).then_some(method)
     }
 
     fn recent_failure(&self, node: NodeId) -> Option<Method> {

@@ -8,7 +8,7 @@ use quorate_engine::ids::CpuId;
 use super::binder::Binder;
 use super::facts::Facts;
 use super::{StartError, listen_exclusively};
-use crate::config::{Door, Io, Settings};
+use crate::config::{Io, ListenerName, Settings};
 use crate::context::Shared;
 use crate::context::bell::Wakeup;
 use crate::context::greeting::ListenerKind;
@@ -41,15 +41,15 @@ pub(super) fn open_cpu(
     let _ = shared.io.set(choice);
     let mut state = Cpu::new(cpu, Arc::clone(&facts), Arc::clone(&shared), links, &settings);
     for (service, kind, key, remote) in [
-        (Door::Resp, ListenerKind::Resp, "listen.resp", Remote::Client),
-        (Door::Native, ListenerKind::Native, "listen.native", Remote::Client),
-        (Door::Peer, ListenerKind::Peer, "listen.peer", Remote::Node),
+        (ListenerName::Resp, ListenerKind::Resp, "listen.resp", Remote::Client),
+        (ListenerName::Native, ListenerKind::Native, "listen.native", Remote::Client),
+        (ListenerName::Peer, ListenerKind::Peer, "listen.peer", Remote::Node),
     ] {
         let addresses = addresses_of(&facts, service, cpu);
         let failed = |address: &Address, source| StartError::Listen { address: address.to_string(), key, source };
         // First, so that a peer which finds a Unix socket knows whether there is shared memory too.
         let shared_paths =
-            addresses.iter().filter_map(|(address, _)| address.shared_path()).filter(|_| service != Door::Resp);
+            addresses.iter().filter_map(|(address, _)| address.shared_path()).filter(|_| service != ListenerName::Resp);
         for path in shared_paths {
             if facts.settings.has_shared_memory() {
                 let listener = binder.bind(|| transport.listen_shared(path.clone()));
@@ -81,10 +81,10 @@ pub(super) fn open_cpu(
 }
 
 /// Returns where one CPU listens: its own port, and for clients the base port, shared with the other CPUs.
-fn addresses_of(facts: &Facts, service: Door, cpu: CpuId) -> Vec<(Address, PortSharing)> {
+fn addresses_of(facts: &Facts, service: ListenerName, cpu: CpuId) -> Vec<(Address, PortSharing)> {
     let listen = facts.settings.listen();
     // The control thread owns the base peer port.
-    let base = (service != Door::Peer).then(|| (Address::Tcp(listen.base(service)), base_port_sharing(facts)));
+    let base = (service != ListenerName::Peer).then(|| (Address::Tcp(listen.base(service)), base_port_sharing(facts)));
     // Sockets in the file system cannot be shared: the base one belongs to the first CPU.
     let has_base_socket = base.is_some() && cpu == CpuId(0);
     let base_socket = listen.unix_socket(service, None).filter(|_| has_base_socket);

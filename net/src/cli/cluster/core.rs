@@ -7,7 +7,7 @@ use std::io::IsTerminal as _;
 use clap::{Args, Subcommand};
 
 use super::status::failure;
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::resp_client::{AskError, Reply};
 use crate::cli::terminal::{escaped, write_output};
 use crate::cli::{Exit, Failure};
@@ -63,7 +63,7 @@ struct AcceptLoss {
     #[arg(long)]
     all: bool,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 #[derive(Debug, Args)]
@@ -72,7 +72,7 @@ struct Replace {
     #[arg(value_name = "NODE")]
     node: u16,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 #[derive(Debug, Args)]
@@ -81,7 +81,7 @@ struct Remove {
     #[arg(value_name = "NODE")]
     node: u16,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 #[derive(Debug, Args)]
@@ -90,7 +90,7 @@ struct Promote {
     #[arg(value_name = "NODE", required = true)]
     nodes: Vec<u16>,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 #[derive(Debug, Args)]
@@ -99,7 +99,7 @@ struct Status {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 #[derive(Debug, Args)]
@@ -107,7 +107,7 @@ struct Get {
     /// Metadata key
     key: String,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 #[derive(Debug, Args)]
@@ -120,7 +120,7 @@ struct Set {
     #[arg(long = "if", value_name = "VERSION")]
     version: Option<u64>,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 /// Runs the subcommand.
@@ -173,7 +173,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
 }
 
 /// Returns once the new voters have decided something.
-fn change_voters(endpoint: &Door, verb: &str, nodes: &[u16]) -> Result<String, Failure> {
+fn change_voters(endpoint: &ConnectArgs, verb: &str, nodes: &[u16]) -> Result<String, Failure> {
     let words: Vec<String> =
         ["CORE", verb].map(str::to_owned).into_iter().chain(nodes.iter().map(u16::to_string)).collect();
     ask(endpoint, &words.iter().map(String::as_bytes).collect::<Vec<_>>())?;
@@ -192,7 +192,7 @@ fn change_voters(endpoint: &Door, verb: &str, nodes: &[u16]) -> Result<String, F
 ///
 /// # Errors
 /// As [`run`].
-pub(in crate::cli) fn ask(endpoint: &Door, request: &[&[u8]]) -> Result<Reply, Failure> {
+pub(in crate::cli) fn ask(endpoint: &ConnectArgs, request: &[&[u8]]) -> Result<Reply, Failure> {
     let asked = endpoint.open_for(TIMEOUT).and_then(|mut asker| asker.ask(request));
     asked.map_err(|error| {
         let exit = match &error {

@@ -6,7 +6,7 @@ use clap::Args;
 use indicatif::ProgressBar;
 
 use super::core::ask;
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::resp_client::Reply;
 use crate::cli::terminal::write_output;
 use crate::cli::{Exit, Failure};
@@ -28,7 +28,7 @@ pub(crate) struct Arguments {
     #[arg(long, conflicts_with = "wait")]
     cancel: bool,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 /// How often is asked how far it is.

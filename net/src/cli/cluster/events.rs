@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::Value;
 
 use super::status::failure;
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::resp_client::{Asker, Reply};
 use crate::cli::terminal::escaped;
 use crate::cli::{Exit, Failure};
@@ -16,7 +16,7 @@ use crate::cli::{Exit, Failure};
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
     /// Start at this event index; the latest 4096 are kept
     #[arg(long, value_name = "INDEX", default_value_t = 1)]
     from: u64,

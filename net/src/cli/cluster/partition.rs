@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::core::ask;
 use super::events;
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::terminal::{escaped, write_output};
 use crate::cli::{Exit, Failure};
 
@@ -74,9 +74,9 @@ enum Command {
         cutover: Cutover,
     },
     /// Stop automatic moves; those in progress finish
-    Pause(Door),
+    Pause(ConnectArgs),
     /// Resume automatic moves
-    Resume(Door),
+    Resume(ConnectArgs),
 }
 
 #[derive(Debug, Args)]
@@ -85,7 +85,7 @@ struct Report {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 #[derive(Debug, Args)]
@@ -94,7 +94,7 @@ struct Cutover {
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 #[derive(Debug, Args)]
@@ -119,7 +119,7 @@ struct MoveArguments {
     #[arg(long, conflicts_with = "auto")]
     wait: bool,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 /// A row of `PARTITION MAP`.
@@ -204,7 +204,7 @@ impl Cutover {
 }
 
 /// The plan comes from the leader of the core, and the map of this node may be a moment behind it.
-fn find_in_map<T>(endpoint: &Door, find: impl Fn(Vec<Placement>) -> Option<T>) -> Result<Option<T>, Failure> {
+fn find_in_map<T>(endpoint: &ConnectArgs, find: impl Fn(Vec<Placement>) -> Option<T>) -> Result<Option<T>, Failure> {
     for _ in 0..10 {
         if let Some(found) = find(query(endpoint, &["MAP"])?) {
             return Ok(Some(found));
@@ -214,17 +214,17 @@ fn find_in_map<T>(endpoint: &Door, find: impl Fn(Vec<Placement>) -> Option<T>) -
     Ok(None)
 }
 
-fn request(endpoint: &Door, args: &[&str]) -> Result<String, Failure> {
+fn request(endpoint: &ConnectArgs, args: &[&str]) -> Result<String, Failure> {
     let args: Vec<&[u8]> = ["PARTITION"].iter().chain(args).map(|arg| arg.as_bytes()).collect();
     ask(endpoint, &args).map(|reply| reply.text())
 }
 
-fn query<T: DeserializeOwned>(endpoint: &Door, args: &[&str]) -> Result<T, Failure> {
+fn query<T: DeserializeOwned>(endpoint: &ConnectArgs, args: &[&str]) -> Result<T, Failure> {
     serde_json::from_slice(request(endpoint, &[args, &["JSON"]].concat())?.as_bytes())
         .map_err(|error| Failure::new(Exit::Failed, anyhow!("cannot read the reply to PARTITION {}: {error}", args[0])))
 }
 
-fn wait_until(endpoint: &Door, is_done: impl Fn(&Progress) -> bool) -> Result<(), Failure> {
+fn wait_until(endpoint: &ConnectArgs, is_done: impl Fn(&Progress) -> bool) -> Result<(), Failure> {
     // Shown on a terminal only.
     let spinner = ProgressBar::new_spinner();
     loop {

@@ -10,7 +10,7 @@ use quorate_server::report::{GroupEntry, Report, UNREACHABLE};
 use serde_json::Value;
 
 use super::status::{TIMEOUT, ask_cluster, failure};
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::nodes::ask_json;
 use crate::cli::resp_client::Asker;
 use crate::cli::terminal::write_output;
@@ -27,7 +27,7 @@ pub(in crate::cli) struct Arguments {
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     wait: u64,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 /// Returns [`Exit::Done`] if the node can be stopped, and [`Exit::NoQuorum`] if not.
@@ -48,7 +48,7 @@ pub(in crate::cli) fn run(Arguments { node, wait, endpoint }: &Arguments) -> Res
     }
 }
 
-fn risks(node: u16, endpoint: &Door) -> Result<Vec<String>, Failure> {
+fn risks(node: u16, endpoint: &ConnectArgs) -> Result<Vec<String>, Failure> {
     let report = ask_cluster(endpoint).map_err(failure)?;
     if report.nodes.iter().all(|known| known.id != node) {
         return Err(Failure::new(Exit::Failed, anyhow!("there is no node {node}; `quorate status` lists the nodes")));
@@ -79,7 +79,7 @@ fn group_risk(report: &Report, node: u16, write_quorum: usize) -> Option<String>
     })
 }
 
-fn core_risk(report: &Report, node: u16, core: &[u16], endpoint: &Door) -> Option<String> {
+fn core_risk(report: &Report, node: u16, core: &[u16], endpoint: &ConnectArgs) -> Option<String> {
     // A core of one node has no redundancy to wait for, and groups keep serving while it restarts.
     if !core.contains(&node) || core.len() == 1 {
         return None;

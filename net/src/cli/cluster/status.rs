@@ -16,7 +16,7 @@ use quorate_engine::machine::custom::MachineReport;
 use quorate_server::report::{Answer, NodeStatus, Report};
 use serde_json::Value;
 
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::nodes::{ask_json, ask_status};
 use crate::cli::resp_client::{AskError, Asker};
 use crate::cli::terminal::{Paint, Stream, escaped, write_output};
@@ -31,7 +31,7 @@ pub use crate::cli::nodes::ask_node;
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
     /// Print one JSON object
     #[arg(long)]
     json: bool,
@@ -110,7 +110,7 @@ pub(in crate::cli) fn ask_expected_node(asker: &mut Asker, expected: Option<(&st
 }
 
 /// Asks one node, then at the same time all the nodes it knows, and puts the answers together.
-pub(in crate::cli) fn ask_cluster(endpoint: &Door) -> Result<Report, AskError> {
+pub(in crate::cli) fn ask_cluster(endpoint: &ConnectArgs) -> Result<Report, AskError> {
     ask_nodes(endpoint).map(|survey| survey.asked.join(&survey.answers))
 }
 
@@ -126,7 +126,7 @@ struct Survey {
     sinks: BTreeMap<u16, String>,
 }
 
-fn ask_nodes(endpoint: &Door) -> Result<Survey, AskError> {
+fn ask_nodes(endpoint: &ConnectArgs) -> Result<Survey, AskError> {
     let NodeStatus { mut report, version, commit, mut machines, sink_trouble, .. } = ask_status(&mut endpoint.open()?)?;
     let own = report.node;
     for node in &mut report.nodes {
@@ -157,7 +157,7 @@ fn ask_nodes(endpoint: &Door) -> Result<Survey, AskError> {
     Ok(Survey { asked: report, answers, builds, machines, sinks })
 }
 
-fn ask_other(id: u16, address: &str, endpoint: &Door) -> Result<NodeStatus, String> {
+fn ask_other(id: u16, address: &str, endpoint: &ConnectArgs) -> Result<NodeStatus, String> {
     match endpoint.open_at(address, TIMEOUT).and_then(|mut asker| ask_status(&mut asker)) {
         Ok(status) if status.report.node == id => Ok(status),
         Ok(NodeStatus { report, .. }) => {

@@ -8,7 +8,7 @@ use anyhow::anyhow;
 use clap::Args;
 
 use super::status::{TIMEOUT, ask_expected_node, ask_node, failure};
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::resp_client::stream::Stream;
 use crate::cli::resp_client::{AskError, Asker, Reply};
 use crate::cli::terminal::{escaped, write_output};
@@ -30,7 +30,7 @@ pub(in crate::cli) struct Arguments {
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     timeout: u64,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 /// A node that has said that it can save its data.
@@ -113,7 +113,7 @@ pub(in crate::cli) fn run(Arguments { cluster, timeout, endpoint }: &Arguments) 
     })
 }
 
-fn check(address: &str, endpoint: &Door, (cluster, node): (&str, u16)) -> Result<Ready, AskError> {
+fn check(address: &str, endpoint: &ConnectArgs, (cluster, node): (&str, u16)) -> Result<Ready, AskError> {
     let mut asker = endpoint.open_at(address, ANSWER_WITHIN)?;
     ask_expected_node(&mut asker, Some((cluster, node)))?;
     let port =

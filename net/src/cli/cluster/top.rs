@@ -15,7 +15,7 @@ use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::status::failure;
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::terminal::write_output;
 use crate::cli::{Exit, Failure};
 use sample::Sampler;
@@ -32,7 +32,7 @@ pub(in crate::cli) struct Arguments {
     #[arg(long)]
     once: bool,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 pub(in crate::cli) fn run(Arguments { interval, once, endpoint }: &Arguments) -> Result<Exit, Failure> {

@@ -8,7 +8,7 @@ use quorate_engine::control::upgrade::UpgradeStatus;
 use quorate_engine::feature::FeatureVersion;
 
 use super::core::ask;
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::terminal::write_output;
 use crate::cli::{Exit, Failure};
 
@@ -20,12 +20,12 @@ pub(in crate::cli) enum Command {
         #[arg(long)]
         json: bool,
         #[command(flatten)]
-        endpoint: Door,
+        endpoint: ConnectArgs,
     },
     /// Enable the new release's features once every node runs it; this ends the option to roll back
     Finalize {
         #[command(flatten)]
-        endpoint: Door,
+        endpoint: ConnectArgs,
     },
 }
 
@@ -38,7 +38,7 @@ pub(in crate::cli) fn run(command: &Command) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-fn finalize(endpoint: &Door) -> Result<UpgradeStatus, Failure> {
+fn finalize(endpoint: &ConnectArgs) -> Result<UpgradeStatus, Failure> {
     ask(endpoint, &[b"UPGRADE", b"FINALIZE"])?;
     let deadline = Instant::now() + FINALIZE_TIMEOUT;
     while Instant::now() < deadline {
@@ -51,7 +51,7 @@ fn finalize(endpoint: &Door) -> Result<UpgradeStatus, Failure> {
     Err(Failure::new(Exit::NoQuorum, anyhow!("{PENDING}")))
 }
 
-fn status(endpoint: &Door) -> Result<UpgradeStatus, Failure> {
+fn status(endpoint: &ConnectArgs) -> Result<UpgradeStatus, Failure> {
     let json = ask(endpoint, &[b"UPGRADE", b"STATUS", b"JSON"])?.text();
     serde_json::from_slice(json.as_bytes())
         .map_err(|error| Failure::new(Exit::Failed, anyhow!("cannot read the reply to UPGRADE STATUS: {error}")))

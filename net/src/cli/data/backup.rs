@@ -19,7 +19,7 @@ use quorate_server::io::random::random_id;
 use self::catalog::Catalog;
 use self::source::Source;
 use super::replay::tally::grouped;
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::terminal::{escaped, write_output};
 use crate::cli::{Exit, Failure};
 
@@ -35,7 +35,7 @@ pub(in crate::cli) struct Arguments {
     #[arg(required = true)]
     dir: Option<PathBuf>,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -78,7 +78,7 @@ pub(in crate::cli) fn progress(what: &'static str) -> ProgressBar {
         .with_finish(indicatif::ProgressFinish::AndClear)
 }
 
-fn create(dir: &Path, endpoint: &Door) -> Result<Catalog, Failure> {
+fn create(dir: &Path, endpoint: &ConnectArgs) -> Result<Catalog, Failure> {
     // Without the lower priority the backup is just as good, so a refusal does not matter.
     _ = rustix::process::nice(NICENESS);
     let (mut source, report) = Source::connect(endpoint)?;

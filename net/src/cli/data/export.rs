@@ -24,7 +24,7 @@ use super::ingest::{self, retry_timeout};
 use super::replay_options::warn;
 use crate::cli::cluster::status::failure;
 use crate::cli::dev::stop_flag;
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::terminal::{Paint, Stream, Tone, escaped, write_output};
 use crate::cli::{Exit, Failure};
 use crate::connectors::kafka::{Address, BrokerError};
@@ -61,7 +61,7 @@ pub(in crate::cli) struct Arguments {
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     retry_for: u64,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 pub(in crate::cli) fn run(arguments: &Arguments) -> Result<Exit, Failure> {

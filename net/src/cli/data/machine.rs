@@ -16,7 +16,7 @@ use self::pager::Pager;
 use super::replay_options::warn;
 use crate::archive::{Directory, Replay};
 use crate::cli::cluster::status::failure;
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::resp_client::{AskError, Asker, Reply};
 use crate::cli::terminal::{escaped, write_output};
 use crate::cli::{Exit, Failure};
@@ -36,7 +36,7 @@ pub(in crate::cli) enum Command {
         /// File to create
         file: PathBuf,
         #[command(flatten)]
-        endpoint: Door,
+        endpoint: ConnectArgs,
     },
     /// Save the journal of an instance
     Journal {
@@ -45,7 +45,7 @@ pub(in crate::cli) enum Command {
         /// File to create
         file: PathBuf,
         #[command(flatten)]
-        endpoint: Door,
+        endpoint: ConnectArgs,
     },
     /// Follow a journal or an output stream into segment files; continues where it stopped
     Archive(archive::Options),
@@ -61,7 +61,7 @@ pub(in crate::cli) enum Command {
         /// File from `machine dump` or `machine replay --save`
         dump: PathBuf,
         #[command(flatten)]
-        endpoint: Door,
+        endpoint: ConnectArgs,
     },
     /// Run the inputs since a dump offline; exits with 1 at the first reply or event that differs
     Replay {

@@ -19,7 +19,7 @@ use quorate_server::sink::{RestoreProgress, read_audit};
 
 use super::backup::unstored;
 use crate::cli::cluster::status::{ask_expected_node, failure};
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::resp_client::{AskError, Reply};
 use crate::cli::terminal::write_output;
 use crate::cli::{Exit, Failure};
@@ -53,7 +53,7 @@ pub(in crate::cli) struct Load {
     #[arg(long)]
     allow_absent: bool,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -151,7 +151,7 @@ fn load(Load { timeout, allow_absent, endpoint }: &Load) -> Result<Exit, Failure
 }
 
 /// Warns if the cluster was restored from a backup with writes that no load brings back.
-fn repeat_restore_warning(endpoint: &Door) {
+fn repeat_restore_warning(endpoint: &ConnectArgs) {
     let query: &[&[u8]] = &[b"CORE.GET", unstored::WARNING_KEY.as_bytes()];
     match endpoint.open_for(ANSWER_WITHIN).and_then(|mut asker| asker.ask(query)) {
         Ok(Reply::Nil) => {}
@@ -161,7 +161,7 @@ fn repeat_restore_warning(endpoint: &Door) {
 }
 
 impl Survey {
-    fn take(endpoint: &Door, action: Action) -> Result<Self, Failure> {
+    fn take(endpoint: &ConnectArgs, action: Action) -> Result<Self, Failure> {
         // This finds the address that answers.
         endpoint.open_for(ANSWER_WITHIN).map_err(failure)?;
         let (report, progress) = poll(endpoint.address(), endpoint, action, None).map_err(failure)?;
@@ -211,7 +211,7 @@ impl Survey {
 /// Reads a node's progress. `expected`: its cluster and id.
 fn poll(
     address: &str,
-    endpoint: &Door,
+    endpoint: &ConnectArgs,
     action: Action,
     expected: Option<(&str, u16)>,
 ) -> Result<(Report, RestoreProgress), AskError> {

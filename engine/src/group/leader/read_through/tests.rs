@@ -84,7 +84,7 @@ impl Fixture {
     fn with_keys(keys: &[&[u8]]) -> Self {
         let (slot, settings) = (slot_of(A), Config::default().build().unwrap());
         let config = GroupConfig::undecided(GroupId(0), SlotRange { first: slot, last: slot });
-        let replica = Replica::new(0, config.slots, settings.application());
+        let replica = Replica::new(0, config.slots, settings.machines());
         let pool = Pool::new(PoolSize { segments: 4, segment_bytes: 4096 });
         let mut world = World { now: Instant(0), slot, settings, config, replica, pool, adjust: |_| {} };
         for key in keys {

@@ -21,7 +21,7 @@ use crate::base::ids::{EntryId, LogIndex, NodeId, ReplicaId};
 use crate::base::planted::{self, rule};
 use crate::base::time::Instant;
 use crate::config::GroupConfig;
-use crate::control::record::{Ask, News};
+use crate::control::record::{Ask, ConfigUpdate};
 use crate::group::replication::progress::{Peer, Progress};
 use crate::group::waiting::RETRY_AFTER;
 use crate::protocol::message::Sealed;
@@ -174,7 +174,7 @@ impl Replicator<'_> {
     }
 
     /// Begins to replicate a proposed change, whose first entry is the last of the log.
-    pub(in crate::group) fn on_proposed(&mut self, net: &mut impl Network, now: Instant, update: &News) {
+    pub(in crate::group) fn on_proposed(&mut self, net: &mut impl Network, now: Instant, update: &ConfigUpdate) {
         self.own.is_refused = false;
         // Earlier acknowledgements do not count for the change: another leader may have truncated those entries since.
         let last = self.replica.log.last();
@@ -200,7 +200,7 @@ impl Replicator<'_> {
     }
 
     /// Updates the peers and their voting incarnations from the active and proposed configurations.
-    pub(in crate::group) fn set_peers(&mut self, net: &mut impl Network, now: Instant, update: &News) {
+    pub(in crate::group) fn set_peers(&mut self, net: &mut impl Network, now: Instant, update: &ConfigUpdate) {
         let last = self.replica.log.last();
         self.own.retain_peers(self.config, &update.learners, net, last, now);
         for peer in &mut self.own.peers {

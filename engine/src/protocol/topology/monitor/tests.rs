@@ -220,7 +220,8 @@ fn the_handshake_gives_the_first_estimate_and_a_backlog_keeps_a_link_up() {
     monitor.set_nodes([me, other].into_iter());
     monitor.record_handshake(other, distance);
     monitor.record_round_trip(other, distance * 5);
-    monitor.end_interval_without_beacons(monitor.wake_at(), |_| true);
+    monitor.record_traffic(other);
+    monitor.end_interval(monitor.wake_at(), 0);
     assert_eq!(monitor.take_topology().unwrap().round_trip(me, other), Some(distance));
     for _ in 0..20 {
         monitor.record_traffic(other);

@@ -9,13 +9,13 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::planted;
 use crate::base::time::Instant;
-use crate::control::core::{BufferedStore, Core, CoreInput, CoreOutput, CoreSettings, Era, EraStore as _};
+use crate::control::consensus::{BufferedStore, Core, CoreConfig, CoreInput, CoreOutput, CoreSettings, CoreStore as _};
 use crate::control::detector::Heartbeat;
 use crate::control::rates::RoundTrip;
 use crate::control::record::Ask;
 use crate::control::retries::Retries;
 use crate::control::state::{Birth, Command, Resumption, State};
-use crate::control::update::GroupNews;
+use crate::control::update::GroupUpdate;
 use crate::protocol::topology::Topology;
 use crate::testing::store::MemoryStore;
 use crate::util::flat::FlatMap;
@@ -49,7 +49,7 @@ pub(in crate::testing::sim) enum ControlMessage {
     Stored,
     /// From a fault or an operator.
     Propose(Box<Command>),
-    Updates(Vec<GroupNews>),
+    Updates(Vec<GroupUpdate>),
     Ping(NodeId, Instant),
     Pong {
         from: ReplicaId,
@@ -102,11 +102,11 @@ impl ControlThread {
     pub(in crate::testing::sim) fn start(node: NodeId, setup: &Setup, mut store: MemoryStore, now: Instant) -> Self {
         let Setup { core_count, node_count, sync_ns, nonce, resumption, .. } = *setup;
         let core = (node.0 <= core_count).then(|| {
-            let era = Era::first((1..=core_count).map(|node| (NodeId(node), u64::from(node))).collect());
-            if store.era().is_none() {
-                store.begin_era(&era);
+            let core_config = CoreConfig::first((1..=core_count).map(|node| (NodeId(node), u64::from(node))).collect());
+            if store.core_config().is_none() {
+                store.begin_config(&core_config);
             }
-            let mut settings = CoreSettings::new(node, era, setup.birth.clone(), SUSPICION);
+            let mut settings = CoreSettings::new(node, core_config, setup.birth.clone(), SUSPICION);
             settings.patience = settings.patience.max(setup.patience_min);
             Core::new(settings, BufferedStore::new(store.clone()), now)
         });
@@ -188,8 +188,8 @@ impl ControlThread {
             ControlMessage::Connected(peer) => {
                 self.drive(turn, |core, now| core.enqueue(now, CoreInput::Connected(peer)));
                 let Some(state) = self.state() else { return };
-                let news = state.groups().filter_map(|record| state.news(record.active().group));
-                let updates = news.map(|news| GroupNews::of(state, news)).collect();
+                let config_update = state.groups().filter_map(|record| state.config_update(record.active().group));
+                let updates = config_update.map(|config_update| GroupUpdate::of(state, config_update)).collect();
                 turn.send(Sent::Control(peer, ControlMessage::Updates(updates)));
             }
             ControlMessage::Topology(topology) => self.drive(turn, |core, now| core.set_topology(&topology, now)),
@@ -204,11 +204,11 @@ impl ControlThread {
             }
             ControlMessage::Updates(mut updates) => {
                 turn.compute(updates.len(), update_ns());
-                updates.retain(|GroupNews { news, .. }| {
-                    let known = self.versions.entry(news.active.group).or_default();
-                    core::mem::replace(known, news.version.max(*known)) < news.version
+                updates.retain(|GroupUpdate { config_update, .. }| {
+                    let known = self.versions.entry(config_update.active.group).or_default();
+                    core::mem::replace(known, config_update.version.max(*known)) < config_update.version
                 });
-                updates.iter().for_each(|update| self.retries.record_update(update.news.active.group));
+                updates.iter().for_each(|update| self.retries.record_update(update.config_update.active.group));
                 turn.send(Sent::Data(self.node, DataMessage::Updates(updates)));
             }
             ControlMessage::Ping(core_node, sent) => {
@@ -261,22 +261,24 @@ impl ControlThread {
         let mut updates = Vec::new();
         for output in core.drain_outputs().collect::<Vec<_>>() {
             match output {
-                CoreOutput::Send { to, era, message } => {
+                CoreOutput::Send { to, core_config, message } => {
                     let size_bytes = serde_json::to_vec(&message).expect("plain data").len();
                     turn.compute(size_bytes, JSON_BYTE_NS);
-                    let input = CoreInput::Message { from: self.node, era, message };
+                    let input = CoreInput::Message { from: self.node, core_config, message };
                     turn.send(Sent::Control(to, ControlMessage::Input(Box::new(input), size_bytes)));
                 }
                 CoreOutput::Registered { run, nonce } => {
                     turn.send(Sent::Control(run.node, ControlMessage::Registered(run, nonce)))
                 }
-                CoreOutput::News { news, .. } => updates.extend(core.state().map(|state| GroupNews::of(state, news))),
+                CoreOutput::ConfigUpdate { config_update, .. } => {
+                    updates.extend(core.state().map(|state| GroupUpdate::of(state, config_update)))
+                }
                 CoreOutput::Roster
-                | CoreOutput::ShowEra { .. }
+                | CoreOutput::ShowConfig { .. }
                 | CoreOutput::Replaced
-                | CoreOutput::Buried { .. }
+                | CoreOutput::Superseded { .. }
                 | CoreOutput::Operated { .. }
-                | CoreOutput::Unwelcome { .. } => {}
+                | CoreOutput::Rejected { .. } => {}
             }
         }
         turn.compute(updates.len(), update_ns());

@@ -11,7 +11,7 @@ use crate::base::time::Instant;
 use crate::config::{Config, GroupConfig};
 use crate::control::record::Record;
 use crate::control::state::Birth;
-use crate::control::update::GroupNews;
+use crate::control::update::GroupUpdate;
 use crate::engine::{Engine, Input};
 use crate::group::output::{Output, Outputs};
 use crate::protocol::message::Envelope;
@@ -29,7 +29,7 @@ const REPORT_EVERY: Duration = Duration::from_millis(80);
 pub(in crate::testing::sim) enum DataMessage {
     Registered(ReplicaId),
     Connected(ReplicaId),
-    Updates(Vec<GroupNews>),
+    Updates(Vec<GroupUpdate>),
     Peer(ReplicaId, GroupId, Epoch, OwnedMessage),
     /// Sent with each heartbeat, so that an idle thread shows progress.
     Wake,
@@ -109,8 +109,8 @@ impl DataThread {
             (DataMessage::Updates(updates), Some((me, engine))) => {
                 turn.compute(updates.len(), UPDATE_NS);
                 for update in updates {
-                    self.versions.insert(update.news.active.group, update.news.version);
-                    perform(turn, *me, engine.handle_group_news(now, update.news.active.group, &update));
+                    self.versions.insert(update.config_update.active.group, update.config_update.version);
+                    perform(turn, *me, engine.handle_group_update(now, update.config_update.active.group, &update));
                 }
             }
             (DataMessage::Peer(from, group, epoch, message), Some((me, engine))) => {

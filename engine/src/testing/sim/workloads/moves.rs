@@ -13,7 +13,7 @@ use crate::base::time::Instant;
 use crate::control::balance::{
     BalanceSettings, Balancer, Cause, Decision, LeaderPolicy, Order, OrderError, Preference, Transfer,
 };
-use crate::control::core::observe;
+use crate::control::consensus::observe;
 use crate::engine::LoadSample;
 use crate::testing::sim::Sim;
 use crate::testing::sim::plan::{MS, Plan};

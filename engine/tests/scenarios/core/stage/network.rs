@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_engine::control::core::{BatchWriter as _, CoreInput};
+use quorate_engine::control::consensus::{BatchWriter as _, CoreInput};
 use quorate_engine::control::operation::Outcome;
-use quorate_engine::control::record::News;
+use quorate_engine::control::record::ConfigUpdate;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 use quorate_engine::topology::{Link, Topology};
@@ -24,7 +24,7 @@ pub(super) enum Event {
 
 pub(super) enum Payload {
     Input(CoreInput),
-    News(GroupId, News),
+    ConfigUpdate(GroupId, ConfigUpdate),
     Registered(ReplicaId, u64),
     Operated(ReplicaId, u64, Outcome),
     Current(ReplicaId),
@@ -160,7 +160,7 @@ impl Stage {
                 }
                 match payload {
                     Payload::Input(input) => self.input(node, input),
-                    Payload::News(group, update) => self.receive_update(node, group, update),
+                    Payload::ConfigUpdate(group, update) => self.receive_update(node, group, update),
                     Payload::Registered(replica, nonce) => {
                         let host = self.node_mut(node);
                         if host.nonce == nonce {

@@ -1,10 +1,10 @@
 //! What the processes of a [`Stage`] send to the core and receive from it.
 
-use quorate_engine::control::core::{Core, CoreInput};
+use quorate_engine::control::consensus::{Core, CoreInput};
 use quorate_engine::control::detector::Heartbeat;
 use quorate_engine::control::keyspace::KeyspaceError;
 use quorate_engine::control::operation::{Operation, Outcome, Refusal};
-use quorate_engine::control::record::{Ask, News};
+use quorate_engine::control::record::{Ask, ConfigUpdate};
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 
@@ -32,7 +32,7 @@ impl Stage {
             }
             return;
         };
-        let wants = |(group, update): (&GroupId, &News)| {
+        let wants = |(group, update): (&GroupId, &ConfigUpdate)| {
             let ask = match &update.pending {
                 Some(change) if change.config.leader_replica() == Some(from) => {
                     Ask::Activate { epoch: change.config.epoch }
@@ -100,7 +100,7 @@ impl Stage {
         self.operation_count += 1;
     }
 
-    pub(super) fn receive_update(&mut self, node: NodeId, group: GroupId, update: News) {
+    pub(super) fn receive_update(&mut self, node: NodeId, group: GroupId, update: ConfigUpdate) {
         let known = &mut self.node_mut(node).updates;
         if known.get(&group).is_none_or(|known| known.version < update.version) {
             known.insert(group, update);
@@ -118,7 +118,7 @@ impl Stage {
     pub(super) fn resend_updates(&mut self, node: NodeId) {
         let Some(state) = self.nodes[&node].core.as_ref().and_then(Core::state) else { return };
         let groups = state.groups().map(|record| record.active().group);
-        let updates: Vec<News> = groups.filter_map(|group| state.news(group)).collect();
+        let updates: Vec<ConfigUpdate> = groups.filter_map(|group| state.config_update(group)).collect();
         let is_gone = |latest: &ReplicaId| self.nodes[&latest.node].replica.is_some_and(|replica| replica < *latest);
         let latest = self.nodes.keys().filter_map(|other| state.latest(*other));
         let latest: Vec<ReplicaId> = latest.filter(is_gone).collect();
@@ -128,11 +128,11 @@ impl Stage {
         latest.into_iter().for_each(|latest| self.send(node, latest.node, Payload::Current(latest)));
     }
 
-    pub(super) fn publish(&mut self, node: NodeId, group: GroupId, update: &News) {
+    pub(super) fn publish(&mut self, node: NodeId, group: GroupId, update: &ConfigUpdate) {
         let before = self.published.entry((group, update.version)).or_insert_with(|| update.clone());
         assert_eq!(before, update, "node {node} sends a conflicting update at {} ms", self.now / MS);
         for other in self.nodes.keys().copied().collect::<Vec<_>>() {
-            self.send(node, other, Payload::News(group, update.clone()));
+            self.send(node, other, Payload::ConfigUpdate(group, update.clone()));
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::config::check::{core_nodes, listener_key, port_beside, write_quorum};
 use crate::config::error::Origin;
 use crate::config::keys::{KEYS, Key, KeyId};
 use crate::config::security::Protection;
-use crate::config::types::{DatabaseAddress, Door, Durability, Io, Poll, SinkMode};
+use crate::config::types::{DatabaseAddress, Durability, Io, ListenerName, Poll, SinkMode};
 use crate::config::value::Value;
 use crate::config::{Config, PeerEntries};
 
@@ -106,15 +106,15 @@ fn node(config: &Config) -> NodeSettings {
 }
 
 fn listen(config: &Config) -> ListenSettings {
-    let address = |door: Door| match config.value(listener_key(door)) {
+    let address = |listener: ListenerName| match config.value(listener_key(listener)) {
         Some((Value::Address(address), _)) => address,
-        other => unreachable!("the table says listen.{} is an address: {other:?}", door.name()),
+        other => unreachable!("the table says listen.{} is an address: {other:?}", listener.name()),
     };
     ListenSettings {
-        resp: address(Door::Resp),
-        native: address(Door::Native),
-        peer: address(Door::Peer),
-        admin: address(Door::Admin),
+        resp: address(ListenerName::Resp),
+        native: address(ListenerName::Native),
+        peer: address(ListenerName::Peer),
+        admin: address(ListenerName::Admin),
         unix: path(config.value(KeyId::ListenUnix)),
         advertise: match config.value(KeyId::ListenAdvertise) {
             Some((Value::Ip(ip), _)) => Some(ip),
@@ -188,8 +188,8 @@ fn peer_settings(peer: &PeerEntries, own: &ListenSettings) -> PeerSettings {
         other => unreachable!("checked: every peer has an id: {other:?}"),
     };
     let address = endpoint(KeyId::PeerAddress).expect("checked: every peer has an address");
-    let beside = |door: SocketAddr| {
-        let port = port_beside(address.port(), own.peer, door);
+    let beside = |listener: SocketAddr| {
+        let port = port_beside(address.port(), own.peer, listener);
         address.with_port(port.expect("checked: the port that follows exists where none was given"))
     };
     PeerSettings {
@@ -214,7 +214,7 @@ fn notes(settings: &Settings) -> Vec<Note> {
     }
     let address = settings.listen().peer;
     if !address.ip().is_loopback() && !settings.protection.authenticates_peers() {
-        notes.push(Note::PeerDoorOpen { address });
+        notes.push(Note::PeerListenerOpen { address });
     }
     notes
 }

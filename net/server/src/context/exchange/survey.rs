@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_engine::control::balance::Progress;
 use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{GroupId, NodeId};
-use quorate_engine::router::GroupNews;
+use quorate_engine::router::GroupUpdate;
 use serde::{Deserialize, Serialize};
 
 use crate::context::members::Members;
@@ -16,7 +16,7 @@ use crate::report::stats::Latencies;
 #[derive(Debug)]
 pub(crate) struct Survey {
     pub(crate) members: Members,
-    pub(crate) groups: Vec<GroupNews>,
+    pub(crate) groups: Vec<GroupUpdate>,
     /// With the time since each arrived.
     pub(crate) activities: FlatMap<NodeId, (Arc<Activity>, Duration)>,
     /// How long the other nodes have been asked without a break; zero if they cannot be asked.

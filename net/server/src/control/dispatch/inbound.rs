@@ -160,7 +160,7 @@ impl Control {
             ToCore::Ask { .. }
             | ToCore::Operate { .. }
             | ToCore::Load { .. }
-            | ToCore::Era(_)
+            | ToCore::CoreConfig(_)
             | ToCore::Consensus { .. } => {
                 core.handle(env, net, from, message);
             }

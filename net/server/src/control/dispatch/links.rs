@@ -1,11 +1,11 @@
 //! Handles messages from core nodes, this node's own core included.
 
 use quorate_client::wire::{Body, RejectCode, Stage};
-use quorate_engine::control::core::CoreInput;
+use quorate_engine::control::consensus::CoreInput;
 use quorate_engine::control::founding::{ClusterIdentity, Founding};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
-use quorate_engine::router::GroupNews;
+use quorate_engine::router::GroupUpdate;
 
 use super::{Next, read};
 use crate::context::failure::FailureKind;
@@ -132,7 +132,7 @@ impl Control {
                     core.handle_store(env, net, from, store.standing);
                 }
             }
-            FromCore::Era(era) => core.handle_era(env, net, from, era),
+            FromCore::CoreConfig(core_config) => core.handle_config(env, net, from, core_config),
             FromCore::Registered { replica, nonce, log } => {
                 if registration.complete(env, replica, nonce, log) {
                     self.heartbeats.send_now(env.now);
@@ -148,11 +148,11 @@ impl Control {
                     self.submit_operation();
                 }
             }
-            FromCore::Unwelcome(why) => env.shared.fail(FailureKind::Rejected, why.to_string()),
+            FromCore::Rejected(why) => env.shared.fail(FailureKind::Rejected, why.to_string()),
             FromCore::Roster(roster) => self.handle_roster(*roster),
-            FromCore::Update { news, missing, is_closing, map, .. } => {
-                let (news, missing, map) = (news.into(), missing.into(), map.map(Into::into));
-                self.handle_updates(vec![GroupNews { news, missing, is_closing, map }]);
+            FromCore::Update { config_update, missing, is_closing, map, .. } => {
+                let (config_update, missing, map) = (config_update.into(), missing.into(), map.map(Into::into));
+                self.handle_updates(vec![GroupUpdate { config_update, missing, is_closing, map }]);
             }
             FromCore::Updates(batch) => self.handle_updates(batch.0),
             FromCore::Directory(cluster) => self.handle_directory(*cluster),
@@ -189,7 +189,7 @@ impl Control {
     }
 
     /// Passes the configuration updates that are new to the CPUs, all at once.
-    pub(in crate::control) fn handle_updates(&mut self, mut updates: Vec<GroupNews>) {
+    pub(in crate::control) fn handle_updates(&mut self, mut updates: Vec<GroupUpdate>) {
         let Self { env, registration, groups, .. } = self;
         if !updates.is_empty() {
             self.upgrade.record_groups();

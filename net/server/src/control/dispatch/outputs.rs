@@ -1,11 +1,11 @@
 //! Performs the local core's outputs, for other nodes and then for this one.
 
 use quorate_engine::cold::ColdSort as _;
-use quorate_engine::control::core::CoreOutput;
+use quorate_engine::control::consensus::CoreOutput;
 use quorate_engine::control::founding::Founding;
-use quorate_engine::control::record::News;
+use quorate_engine::control::record::ConfigUpdate;
 use quorate_engine::ids::{NodeId, ReplicaId};
-use quorate_engine::router::GroupNews;
+use quorate_engine::router::GroupUpdate;
 
 use crate::context::failure::FailureKind;
 use crate::control::joining::ClusterMap;
@@ -26,32 +26,34 @@ impl Control {
         while let Some(output) = outputs.next().filter(|_| !self.has_failed()) {
             let Self { env, net, core, .. } = self;
             match output {
-                CoreOutput::Send { to, era, message } => net.send_to_core_node(to, &ToCore::Consensus { era, message }),
-                CoreOutput::ShowEra { to, era } => net.show_era(to, era),
+                CoreOutput::Send { to, core_config, message } => {
+                    net.send_to_core_node(to, &ToCore::Consensus { core_config, message })
+                }
+                CoreOutput::ShowConfig { to, core_config } => net.show_config(to, core_config),
                 CoreOutput::Replaced => env.shared.fail(
                     FailureKind::Rejected,
                     "this core store has been replaced; empty node.data_dir, start the node without --create, and \
                      run `quorate core replace`",
                 ),
                 CoreOutput::Registered { run, nonce } => self.confirm_registration(run, nonce),
-                CoreOutput::Buried { latest } => self.deliver(latest.node, FromCore::Current { replica: latest }),
+                CoreOutput::Superseded { latest } => self.deliver(latest.node, FromCore::Current { replica: latest }),
                 CoreOutput::Operated { to, number, outcome } => {
                     if let Some((to, number, outcome)) = self.users.try_pass((to, number, outcome)) {
                         self.deliver(to.node, FromCore::Operated { to, number, outcome });
                     }
                 }
-                CoreOutput::Unwelcome { node, why } => self.deliver(node, FromCore::Unwelcome(why)),
+                CoreOutput::Rejected { node, why } => self.deliver(node, FromCore::Rejected(why)),
                 CoreOutput::Roster => {
                     let Some(state) = core.state() else { continue };
                     net.broadcast(&FromCore::roster(state));
                     let removed: Vec<NodeId> = state.roster().removed().iter().copied().collect();
-                    self.membership.record_roster(env, state.roster().version(), state.roster().doors(), &removed);
+                    self.membership.record_roster(env, state.roster().version(), state.roster().listeners(), &removed);
                 }
-                CoreOutput::News { news, .. } => {
-                    let mut batch = vec![news];
-                    let is_update = |output: &CoreOutput| matches!(output, CoreOutput::News { .. });
-                    while let Some(CoreOutput::News { news, .. }) = outputs.next_if(is_update) {
-                        batch.push(news);
+                CoreOutput::ConfigUpdate { config_update, .. } => {
+                    let mut batch = vec![config_update];
+                    let is_update = |output: &CoreOutput| matches!(output, CoreOutput::ConfigUpdate { .. });
+                    while let Some(CoreOutput::ConfigUpdate { config_update, .. }) = outputs.next_if(is_update) {
+                        batch.push(config_update);
                     }
                     self.publish_updates(batch);
                 }
@@ -64,8 +66,11 @@ impl Control {
     /// Publishes the core's identity, feature version and users, which nodes must know before they act on its decisions.
     fn publish_state(&mut self) {
         self.core.suspend_if_store_failed(&self.env, &mut self.net);
-        let founding =
-            self.core.voter().filter(|core| !core.is_resting()).map(|core| Founding::of(core.era(), core.state()));
+        let founding = self
+            .core
+            .voter()
+            .filter(|core| !core.is_resting())
+            .map(|core| Founding::of(core.core_config(), core.state()));
         let is_identity_new = founding.as_ref().is_some_and(|own| self.membership.gains_identity(own));
         if founding.is_some_and(|own| self.advance_founding(own)) {
             let count = self.net.peers().len();
@@ -83,7 +88,7 @@ impl Control {
             self.core.voter().filter(|core| core.directory_version() > self.membership.directory_version())
             && let Some(directory) = core.directory()
         {
-            let founding = Founding::of(core.era(), core.state());
+            let founding = Founding::of(core.core_config(), core.state());
             self.handle_directory(ClusterMap { origin: founding.clone(), founding, directory });
         }
         let Self { env, net, core, users, .. } = self;
@@ -108,9 +113,10 @@ impl Control {
         self.deliver(replica.node, FromCore::Registered { replica, nonce, log });
     }
 
-    fn publish_updates(&mut self, batch: Vec<News>) {
+    fn publish_updates(&mut self, batch: Vec<ConfigUpdate>) {
         let Some(state) = self.core.state() else { return };
-        let batch: Vec<GroupNews> = batch.into_iter().map(|news| GroupNews::of(state, news)).collect();
+        let batch: Vec<GroupUpdate> =
+            batch.into_iter().map(|config_update| GroupUpdate::of(state, config_update)).collect();
         updates::messages(&batch).iter().for_each(|it| self.net.broadcast(it));
         self.handle_updates(batch);
     }

@@ -8,7 +8,7 @@
 //!
 //! A node that returns with a different number never gets the agreement of all others, so it never votes. Two nodes
 //! that lost their disks cannot form a new core, because the third knows their old stores. A store that was not created
-//! for bootstrap can only be added by a later configuration (see [`Core`](quorate_engine::control::core)).
+//! for bootstrap can only be added by a later configuration (see [`Core`](quorate_engine::control::consensus)).
 //!
 //! # Invariants
 //! If a store participates, no vote by an earlier store of its node has counted. The store has a report from every other node
@@ -21,7 +21,7 @@
 use std::collections::BTreeMap;
 
 use quorate_engine::cold::ColdCollect as _;
-use quorate_engine::control::core::Era;
+use quorate_engine::control::consensus::CoreConfig;
 use quorate_engine::ids::NodeId;
 
 /// The numbers of the stores with which the core began.
@@ -34,7 +34,7 @@ pub(super) struct Bootstrap {
     nodes: Vec<NodeId>,
     reported: Founders,
     /// A configuration that another node has already entered.
-    era: Option<Box<Era>>,
+    core_config: Option<Box<CoreConfig>>,
 }
 
 /// The outcome of bootstrap so far.
@@ -43,14 +43,14 @@ pub(super) enum Outcome {
     /// Some nodes have not reported.
     Waiting,
     /// The configuration to persist: all nodes have reported, or an existing configuration lists this store.
-    Agreed(Box<Era>),
+    Agreed(Box<CoreConfig>),
     /// The core began with another store of this node.
     Excluded,
 }
 
 impl Bootstrap {
     pub(super) fn new(own: (NodeId, u64), nodes: &[NodeId]) -> Self {
-        Self { own, nodes: nodes.to_vec(), reported: std::iter::once(own).cold_collect(), era: None }
+        Self { own, nodes: nodes.to_vec(), reported: std::iter::once(own).cold_collect(), core_config: None }
     }
 
     /// Records the store number of a node that is ready to bootstrap.
@@ -68,23 +68,23 @@ impl Bootstrap {
     }
 
     /// Records the core configuration of a node.
-    pub(super) fn record_era(&mut self, node: NodeId, era: Box<Era>) {
-        if let Some(number) = era.stores.get(&node) {
+    pub(super) fn record_config(&mut self, node: NodeId, core_config: Box<CoreConfig>) {
+        if let Some(number) = core_config.stores.get(&node) {
             self.record(node, *number);
         }
-        if self.era.as_ref().is_none_or(|known| known.number < era.number) {
-            self.era = Some(era);
+        if self.core_config.as_ref().is_none_or(|known| known.number < core_config.number) {
+            self.core_config = Some(core_config);
         }
     }
 
     pub(super) fn outcome(&self) -> Outcome {
         let (node, number) = self.own;
-        match &self.era {
-            Some(era) if !era.names(node, number) => Outcome::Excluded,
-            Some(era) if era.number > 1 => Outcome::Agreed(era.clone()),
+        match &self.core_config {
+            Some(core_config) if !core_config.names(node, number) => Outcome::Excluded,
+            Some(core_config) if core_config.number > 1 => Outcome::Agreed(core_config.clone()),
             _ if self.reported.len() < self.nodes.len() => Outcome::Waiting,
-            Some(era) => Outcome::Agreed(era.clone()),
-            None => Outcome::Agreed(Box::new(Era::first(self.reported.clone()))),
+            Some(core_config) => Outcome::Agreed(core_config.clone()),
+            None => Outcome::Agreed(Box::new(CoreConfig::first(self.reported.clone()))),
         }
     }
 }
@@ -98,8 +98,8 @@ mod tests {
 
     const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-    fn founded(numbers: [u64; 3]) -> Box<Era> {
-        Box::new(Era::first(NODES.into_iter().zip(numbers).collect()))
+    fn founded(numbers: [u64; 3]) -> Box<CoreConfig> {
+        Box::new(CoreConfig::first(NODES.into_iter().zip(numbers).collect()))
     }
 
     #[test]
@@ -115,7 +115,7 @@ mod tests {
         bootstrap.forget(NodeId(3));
         assert_eq!(bootstrap.outcome(), Outcome::Waiting, "it has lost its disk, and founds nothing");
         let alone = Bootstrap::new((NodeId(1), 11), &NODES[..1]);
-        assert_eq!(alone.outcome(), Outcome::Agreed(Box::new(Era::first(Founders::from([(NodeId(1), 11)])))));
+        assert_eq!(alone.outcome(), Outcome::Agreed(Box::new(CoreConfig::first(Founders::from([(NodeId(1), 11)])))));
     }
 
     #[test]
@@ -123,7 +123,7 @@ mod tests {
         let mut late = Bootstrap::new((NodeId(3), 33), &NODES);
         late.record(NodeId(1), 12);
         assert_eq!(late.outcome(), Outcome::Waiting, "node 1 has lost its disk, and does not know it yet");
-        late.record_era(NodeId(2), founded([11, 22, 33]));
+        late.record_config(NodeId(2), founded([11, 22, 33]));
         assert_eq!(late.outcome(), Outcome::Agreed(founded([11, 22, 33])));
     }
 
@@ -132,7 +132,7 @@ mod tests {
         let mut wiped = Bootstrap::new((NodeId(1), 12), &NODES);
         wiped.record(NodeId(3), 33);
         assert_eq!(wiped.outcome(), Outcome::Waiting);
-        wiped.record_era(NodeId(2), founded([11, 22, 33]));
+        wiped.record_config(NodeId(2), founded([11, 22, 33]));
         assert_eq!(wiped.outcome(), Outcome::Excluded);
     }
 
@@ -141,22 +141,22 @@ mod tests {
         let mut wiped = Bootstrap::new((NodeId(1), 12), &NODES);
         wiped.record(NodeId(2), 23);
         assert_eq!(wiped.outcome(), Outcome::Waiting);
-        wiped.record_era(NodeId(3), founded([11, 22, 33]));
+        wiped.record_config(NodeId(3), founded([11, 22, 33]));
         assert_eq!(wiped.outcome(), Outcome::Excluded);
     }
 
     /// It has agreed with the others, and was gone before it wrote that down.
     #[test]
-    fn a_later_era_counts_if_it_names_the_store() {
-        let later = |numbers| Box::new(Era { number: 2, start: Some(state()), ..*founded(numbers) });
+    fn a_later_configuration_counts_if_it_names_the_store() {
+        let later = |numbers| Box::new(CoreConfig { number: 2, start: Some(state()), ..*founded(numbers) });
         let mut late = Bootstrap::new((NodeId(3), 33), &NODES);
-        late.record_era(NodeId(1), founded([11, 22, 33]));
-        late.record_era(NodeId(1), later([11, 23, 33]));
+        late.record_config(NodeId(1), founded([11, 22, 33]));
+        late.record_config(NodeId(1), later([11, 23, 33]));
         assert_eq!(late.outcome(), Outcome::Agreed(later([11, 23, 33])));
-        late.record_era(NodeId(2), founded([11, 22, 33]));
+        late.record_config(NodeId(2), founded([11, 22, 33]));
         assert_eq!(late.outcome(), Outcome::Agreed(later([11, 23, 33])));
         let mut replaced = Bootstrap::new((NodeId(2), 22), &NODES);
-        replaced.record_era(NodeId(1), later([11, 23, 33]));
+        replaced.record_config(NodeId(1), later([11, 23, 33]));
         assert_eq!(replaced.outcome(), Outcome::Excluded);
     }
 

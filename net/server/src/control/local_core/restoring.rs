@@ -3,7 +3,7 @@
 //! The restoring node belongs to no configuration meanwhile. A peer's status is valid only while the outbound
 //! connection to it is up, because a different process may answer the next one.
 
-use quorate_engine::control::core::{self, Era, Prospect, Restoration, Standing};
+use quorate_engine::control::consensus::{self, CoreConfig, Prospect, Restoration, Standing};
 use quorate_engine::control::state::State;
 use quorate_engine::ids::NodeId;
 
@@ -23,10 +23,10 @@ pub(super) struct Restoring {
 impl Restoring {
     /// Returns `None` if the store holds no groups, or no longer votes.
     pub(super) fn new(me: NodeId, store: Store) -> Option<Self> {
-        let era = store.era().filter(|era| era.stores.contains_key(&me))?;
-        let nodes: Vec<NodeId> = era.stores.keys().copied().collect();
-        let state = core::known(&store).filter(State::is_formed)?;
-        let restoration = Restoration::new((me, store.number()), era, &nodes);
+        let core_config = store.core_config().filter(|core_config| core_config.stores.contains_key(&me))?;
+        let nodes: Vec<NodeId> = core_config.stores.keys().copied().collect();
+        let state = consensus::known(&store).filter(State::is_formed)?;
+        let restoration = Restoration::new((me, store.number()), core_config, &nodes);
         Some(Self { store, state, restoration, waiting_logged: Vec::new() })
     }
 
@@ -51,7 +51,7 @@ impl Restoring {
     }
 
     /// Returns the configuration of the restored core, once all nodes have reported.
-    pub(super) fn try_finish(&mut self, env: &Env) -> Option<(Store, Era)> {
+    pub(super) fn try_finish(&mut self, env: &Env) -> Option<(Store, CoreConfig)> {
         match self.restoration.prospect() {
             Prospect::Waiting(nodes) => {
                 if self.waiting_logged != nodes {
@@ -65,9 +65,9 @@ impl Restoring {
                 None
             }
             Prospect::Ready(stores) => {
-                let era = self.restoration.era(stores, &self.state, clock::wall_clock_ns() / 1_000_000);
-                tracing::warn!(node = env.facts.node.0, era = era.number, "{RESTORED}");
-                Some((self.store.clone(), era))
+                let core_config = self.restoration.core_config(stores, &self.state, clock::wall_clock_ns() / 1_000_000);
+                tracing::warn!(node = env.facts.node.0, era = core_config.number, "{RESTORED}");
+                Some((self.store.clone(), core_config))
             }
         }
     }

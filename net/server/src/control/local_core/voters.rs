@@ -1,6 +1,6 @@
 //! Follows changes of the core's voters.
 
-use quorate_engine::control::core::{EraStore as _, Place, Standing};
+use quorate_engine::control::consensus::{CoreStore as _, Place, Standing};
 use quorate_engine::control::upgrade::OLDEST;
 use quorate_engine::ids::NodeId;
 
@@ -18,7 +18,7 @@ impl LocalCore {
             self.voters = voters.to_vec();
         }
         // Its own store may be behind the directory, or ahead of it.
-        let own = self.voter().into_iter().flat_map(|core| core.era().stores.keys());
+        let own = self.voter().into_iter().flat_map(|core| core.core_config().stores.keys());
         net.follow_voters(env, voters.iter().chain(own).copied());
         let (is_voter, votes) = (voters.contains(&env.facts.node), self.voter().is_some());
         if is_voter && matches!(self.role, Role::None) || is_changed && is_voter != votes {
@@ -47,19 +47,19 @@ impl LocalCore {
             net.publish(&FromCore::Invitation, |_, peer| peer.node == Some(node) && !peer.is_ignored);
         }
         if core.is_demoted() {
-            tracing::info!(node = env.facts.node.0, era = core.era().number, "left the consistent core");
-            self.role = Role::Demoted(store.clone(), Box::new(core.era().clone()));
+            tracing::info!(node = env.facts.node.0, era = core.core_config().number, "left the consistent core");
+            self.role = Role::Demoted(store.clone(), Box::new(core.core_config().clone()));
             env.shared.exchange.forget_core();
         }
     }
 
     /// Shows the configuration that has demoted this node to one that may still count on its vote.
-    pub(super) fn show_later_era(&self, net: &mut Network, node: NodeId, Standing { place, .. }: Standing) {
-        if let Role::Demoted(_, era) = &self.role
-            && (matches!(place, Place::In(_)) || era.stores.contains_key(&node))
-            && place.era().number < era.number
+    pub(super) fn show_later_config(&self, net: &mut Network, node: NodeId, Standing { place, .. }: Standing) {
+        if let Role::Demoted(_, core_config) = &self.role
+            && (matches!(place, Place::In(_)) || core_config.stores.contains_key(&node))
+            && place.core_config().number < core_config.number
         {
-            net.show_era(node, era.clone());
+            net.show_config(node, core_config.clone());
         }
     }
 }

@@ -160,29 +160,30 @@ fn a_store_that_holds_a_raise_is_marked_even_if_that_is_undecided() {
     assert_eq!(open(&folder.file()).about::<u32>("format").expect("readable"), FORMAT_MAX);
 }
 
-/// Whatever the store held of an earlier era is gone, and the next one is whole.
+/// Whatever the store held of an earlier configuration is gone, and the next one is whole.
 #[test]
-fn an_era_begins_in_one_piece() {
+fn a_configuration_begins_in_one_piece() {
     let folder = Folder::new("era");
     let mut store = filled(&folder.file());
-    assert_eq!((store.era(), store.usage()), (None, Use::Found));
+    assert_eq!((store.core_config(), store.usage()), (None, Use::Found));
     store.set_usage(Use::Join);
     let Image::State(state) = image(&[birth(), entry(30)]) else { panic!("it begins with the birth") };
     let stores = [(NodeId(1), store.number())].into();
-    let era = Era { number: 2, stores, start: Some((*state).clone()), restored_from: Vec::new(), identity: None };
+    let core_config =
+        CoreConfig { number: 2, stores, start: Some((*state).clone()), restored_from: Vec::new(), identity: None };
     let pledge = Pledge { to: 5, since: 0 };
     store.set_pledge(pledge);
     assert_eq!(store.pledge(), Some(pledge));
-    store.begin_era(&era);
+    store.begin_config(&core_config);
     assert_eq!(store.pledge(), None, "it was for as long as it was blank");
     store.clone().append_entry(entry(31)).expect("written");
     drop(store);
     let mut store = open(&folder.file());
-    assert_eq!((store.era(), store.usage()), (Some(era), Use::Join));
+    assert_eq!((store.core_config(), store.usage()), (Some(core_config), Use::Join));
     let (promise, accepted, decided, compacted) = (None, None, 1, 1);
     let (image, log) = (Some(Image::State(state)), vec![entry(31)]);
     assert_eq!(content(&store), Content { promise, accepted, decided, compacted, image, log });
-    store.begin_era(&Era::first([(NodeId(1), 7)].into()));
+    store.begin_config(&CoreConfig::first([(NodeId(1), 7)].into()));
     drop(store);
     let (image, log) = (None, Vec::new());
     let nothing = Content { promise: None, accepted: None, decided: 0, compacted: 0, image, log };

@@ -8,7 +8,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
 use omnipaxos::storage::StorageOp;
-use quorate_engine::control::core::{BatchWriter, Entry};
+use quorate_engine::control::consensus::{BatchWriter, Entry};
 use redb::Durability;
 
 use super::Store;

@@ -165,7 +165,7 @@ fn parse_split(cpu: CpuView<'_>, args: Args<'_>) -> Result<Reshape, String> {
 
 /// Describes a group as this CPU last heard of it.
 fn describe(cpu: CpuView<'_>, group: GroupId) -> Value {
-    let (slots, update) = (cpu.table().slots_around(group), cpu.table().news(group));
+    let (slots, update) = (cpu.table().slots_around(group), cpu.table().config_update(group));
     let members: Vec<NodeId> =
         update.iter().flat_map(|update| &update.active.members).map(|member| member.node).collect();
     let learners: Vec<NodeId> = update.iter().flat_map(|update| &update.learners).map(|learner| learner.node).collect();

@@ -9,7 +9,7 @@ use quorate_engine::time::Instant;
 use super::native::Party;
 use super::scope::Scope;
 use super::table::Conns;
-use crate::config::Door;
+use crate::config::ListenerName;
 use crate::context::greeting::ListenerKind;
 use crate::context::stage::Stage;
 use crate::cpu::env::Env;
@@ -54,9 +54,9 @@ impl Admission {
         let (kind, scope) = known.map_or((ListenerKind::Control, Scope::Cluster), |(_, kind, scope)| (*kind, *scope));
         let configured = match kind {
             // A successor may still need a stopping node's log.
-            ListenerKind::Peer => Door::Peer,
-            ListenerKind::Resp if !env.is_stopping && env.stage != Stage::Closing => Door::Resp,
-            ListenerKind::Native if !env.is_leaving() => Door::Native,
+            ListenerKind::Peer => ListenerName::Peer,
+            ListenerKind::Resp if !env.is_stopping && env.stage != Stage::Closing => ListenerName::Resp,
+            ListenerKind::Native if !env.is_leaving() => ListenerName::Native,
             _ => {
                 outbox.close(conn, Close::Now);
                 return None;

@@ -11,7 +11,7 @@ use quorate_resp::table::CommandRow;
 use super::resp::Resp;
 use super::scope::Scope;
 use super::table::Conns;
-use crate::config::Door;
+use crate::config::ListenerName;
 use crate::context::cluster_time;
 use crate::cpu::env::Env;
 use crate::io::transport::{ConnId, PeerAddr};
@@ -85,7 +85,7 @@ pub(super) fn register(env: &Env, (conn, peer): (ConnId, PeerAddr), scope: Scope
     let listen = env.facts.settings.listen();
     let local = match scope {
         Scope::Cluster => listen.resp,
-        Scope::Shard => listen.of_cpu(Door::Resp, env.id),
+        Scope::Shard => listen.of_cpu(ListenerName::Resp, env.id),
         Scope::Standalone => env.facts.settings.standalone().unwrap_or(listen.resp),
     };
     let local = local.to_string();

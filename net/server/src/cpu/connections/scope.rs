@@ -15,7 +15,7 @@ use quorate_resp::table::{CommandRow, Property};
 
 pub(crate) use super::resp::Scope;
 use super::resp::{Resp, Topology};
-use crate::config::Door;
+use crate::config::ListenerName;
 use crate::cpu::env::Env;
 use crate::io::transport::Address;
 
@@ -26,12 +26,15 @@ impl Scope {
             return Self::Standalone;
         }
         let (listen, cpu) = (env.facts.settings.listen(), env.id);
-        let is_own = |door: Door| {
-            let socket = listen.unix_socket(door, Some(cpu)).map(Address::Unix);
+        let is_own = |listener: ListenerName| {
+            let socket = listen.unix_socket(listener, Some(cpu)).map(Address::Unix);
             let shared = socket.as_ref().and_then(Address::shared_path).map(Address::Unix);
-            [Some(Address::Tcp(listen.of_cpu(door, cpu))), socket, shared].iter().flatten().any(|own| own == address)
+            [Some(Address::Tcp(listen.of_cpu(listener, cpu))), socket, shared]
+                .iter()
+                .flatten()
+                .any(|own| own == address)
         };
-        if is_own(Door::Resp) || is_own(Door::Native) { Self::Shard } else { Self::Cluster }
+        if is_own(ListenerName::Resp) || is_own(ListenerName::Native) { Self::Shard } else { Self::Cluster }
     }
 }
 

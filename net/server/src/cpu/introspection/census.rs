@@ -23,7 +23,7 @@ pub(crate) fn take(cpu: CpuView<'_>) -> Census {
             }
         };
         let node = cpu.env.facts.node;
-        let update = cpu.shard.table().news(group);
+        let update = cpu.shard.table().config_update(group);
         let is_member = update.zip(cpu.env.own).is_some_and(|(update, own)| update.active.counts(own));
         // The target of a move adds a replica to a full group.
         let is_surplus =

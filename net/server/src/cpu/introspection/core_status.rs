@@ -41,15 +41,15 @@ pub(crate) fn serve(cx: &mut Context<'_>, args: Args<'_>) -> Served {
 fn core_status(cpu: CpuView<'_>) -> Value {
     let exchange = &cpu.env.shared.exchange;
     let (core, tolerance) = (exchange.core(), exchange.tolerance());
-    let era = match core.part {
-        CoreRole::Voting(era) => Some(era),
+    let core_config = match core.part {
+        CoreRole::Voting(core_config) => Some(core_config),
         CoreRole::None | CoreRole::Bootstrapping | CoreRole::Joining | CoreRole::Restoring | CoreRole::Suspended => {
             None
         }
     };
     let registered = exchange.nodes();
     // Only a voter knows every registration. Other nodes may have missed those before they joined.
-    let unheard = if era.is_some() { "unregistered" } else { "unknown" };
+    let unheard = if core_config.is_some() { "unregistered" } else { "unknown" };
     let node = |node: NodeId| match registered.get(&node) {
         Some(known) => json!({
             "node": node.0,
@@ -59,7 +59,7 @@ fn core_status(cpu: CpuView<'_>) -> Value {
         None => json!({ "node": node.0, "incarnation": null, "state": unheard }),
     };
     let nodes: Vec<Value> = cpu.env.members.nodes().map(|(id, _)| node(id)).collect();
-    let groups = || cpu.shard.table().groups().filter(|group| cpu.shard.table().news(*group).is_some());
+    let groups = || cpu.shard.table().groups().filter(|group| cpu.shard.table().config_update(*group).is_some());
     let (first, next) = {
         let journal = exchange.journal();
         (journal.first(), journal.next())
@@ -67,13 +67,13 @@ fn core_status(cpu: CpuView<'_>) -> Value {
     json!({
         "node": cpu.env.facts.node.0,
         "part": core.part.word(),
-        "era": era,
+        "era": core_config,
         "hears_majority": core.log.map(|log| log.hears_majority),
         "leader": core.leader.map(|leader| leader.0),
         "core_nodes": cpu.env.members.voters().iter().map(|node| node.0).collect::<Vec<u16>>(),
         "nodes": nodes,
         "groups": groups().count(),
-        "changing": groups().filter(|group| cpu.shard.table().news(*group).is_some_and(|update| update.pending.is_some())).count(),
+        "changing": groups().filter(|group| cpu.shard.table().config_update(*group).is_some_and(|update| update.pending.is_some())).count(),
         "loss_gen": groups().map(|group| cpu.shard.table().loss_gen(group)).max().unwrap_or(0),
         "first_event": first,
         "last_event": next - 1,

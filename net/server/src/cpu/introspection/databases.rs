@@ -41,7 +41,8 @@ pub(crate) fn count_held(cpu: CpuView<'_>, answer: &mut Vec<u8>) {
     AnswerSink::into(answer).array(usize::from(Database::COUNT) * FIGURES_LEN);
     for database in Database::all() {
         let group = table.group_of(database.slot());
-        let is_member = table.news(group).zip(cpu.env.own).is_some_and(|(update, own)| update.active.counts(own));
+        let is_member =
+            table.config_update(group).zip(cpu.env.own).is_some_and(|(update, own)| update.active.counts(own));
         let is_held = is_member && cpu.env.owns(group);
         for (at, read) in database.figures().iter().enumerate() {
             let mut out = AnswerSink::into(answer);

@@ -290,8 +290,8 @@ fn core(text: &mut String, cpu: CpuView<'_>) {
     line(text, format_args!("core_loss_gens:{loss_gens}"));
     let part = cpu.env.shared.exchange.core().part;
     line(text, format_args!("core_part:{}", part.word()));
-    if let CoreRole::Voting(era) = part {
-        line(text, format_args!("core_era:{era}"));
+    if let CoreRole::Voting(core_config) = part {
+        line(text, format_args!("core_era:{core_config}"));
     }
 }
 

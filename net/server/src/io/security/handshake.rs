@@ -12,13 +12,13 @@ use super::secret::{Exchange, KEY_OR_PASSWORD, PASSWORD, SECRET, Side};
 use super::secret_in_tls::{EXPORTER_LABEL, PROTOCOL, Proofs};
 use super::{Method, Proof, Security};
 use crate::client::tls::{self, Session};
-use crate::config::Door;
+use crate::config::ListenerName;
 use crate::io::transport::{Layer, PeerAddr, Progress};
 
 #[derive(Debug)]
 pub(super) struct Handshake {
     security: Arc<Security>,
-    listener: Door,
+    listener: ListenerName,
     remote: Remote,
     stage: Stage,
     proof: Option<Proof>,
@@ -56,7 +56,7 @@ impl SecretCheck {
 }
 
 impl Handshake {
-    pub(super) fn accept(security: Arc<Security>, listener: Door, peer: PeerAddr) -> Self {
+    pub(super) fn accept(security: Arc<Security>, listener: ListenerName, peer: PeerAddr) -> Self {
         Self { security, listener, remote: Remote::Accepted(peer), stage: Stage::Silent, proof: None }
     }
 
@@ -68,7 +68,7 @@ impl Handshake {
 
     pub(super) fn dial(security: Arc<Security>, node: NodeId, method: Method) -> Self {
         let remote = Remote::Dialled(node, method);
-        let mut handshake = Self { security, listener: Door::Peer, remote, stage: Stage::Silent, proof: None };
+        let mut handshake = Self { security, listener: ListenerName::Peer, remote, stage: Stage::Silent, proof: None };
         if let Err(why) = handshake.begin(method) {
             handshake.fail(&why);
         }
@@ -92,18 +92,18 @@ impl Handshake {
             return Ok(());
         }
         let credentials = security.credentials().ok_or("no certificate is loaded")?;
-        let session = match (self.remote, credentials.peers.filter(|_| self.listener == Door::Peer)) {
+        let session = match (self.remote, credentials.peers.filter(|_| self.listener == ListenerName::Peer)) {
             (Remote::Dialled(node, _), Some((_, config))) => Session::client(config, node_name(node)),
             (Remote::Accepted(_), Some((config, _))) => Session::server(config),
             (_, None) => Session::server(credentials.clients),
         };
-        let check = if self.listener == Door::Peer { SecretCheck::AwaitsTls } else { SecretCheck::Done };
+        let check = if self.listener == ListenerName::Peer { SecretCheck::AwaitsTls } else { SecretCheck::Done };
         self.stage = Stage::Tls(Box::new(session.map_err(|error| tls::explain(&error))?), check);
         Ok(())
     }
 
     fn advance(&mut self, bytes: &[u8], plain: &mut Vec<u8>, wire: &mut Vec<u8>) -> Result<Progress, String> {
-        let is_peer = self.listener == Door::Peer;
+        let is_peer = self.listener == ListenerName::Peer;
         match &mut self.stage {
             Stage::Silent if is_peer && bytes[0] == super::IDENTIFY[0] && self.security.has_peer_credentials() => {
                 let (ours, text) = (self.security.node.0.into(), "authenticate to this node");
@@ -197,18 +197,18 @@ impl Handshake {
             return "the other node has not proved the cluster's password; set security.requirepass there";
         }
         let text = match (self.listener, method) {
-            (Door::Peer, Method::Tls) => "this node does not use TLS between nodes; set [tls] on all nodes",
-            (Door::Peer, _) if self.security.allows(Door::Peer, Method::Secret) => {
+            (ListenerName::Peer, Method::Tls) => "this node does not use TLS between nodes; set [tls] on all nodes",
+            (ListenerName::Peer, _) if self.security.allows(ListenerName::Peer, Method::Secret) => {
                 "this node requires cluster.secret; set the same one on all nodes"
             }
-            (Door::Peer, _) => "this node requires TLS with a node certificate; set [tls] on all nodes",
+            (ListenerName::Peer, _) => "this node requires TLS with a node certificate; set [tls] on all nodes",
             _ => {
                 "this port requires TLS; connect with TLS and the cluster's CA (--tls-ca, or redis-cli --tls --cacert)"
             }
         };
         match self.listener {
-            Door::Resp => wire.extend_from_slice(format!("-ERR {text}\r\n").as_bytes()),
-            _ => Reject { code: RejectCode::NoSuchDoor, theirs: 0, ours: 0, text }.encode(wire),
+            ListenerName::Resp => wire.extend_from_slice(format!("-ERR {text}\r\n").as_bytes()),
+            _ => Reject { code: RejectCode::WrongListener, theirs: 0, ours: 0, text }.encode(wire),
         }
         text
     }

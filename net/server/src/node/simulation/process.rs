@@ -8,7 +8,7 @@ use quorate_engine::ids::CpuId;
 use quorate_engine::scheduler::Budget;
 use quorate_engine::time::Instant;
 
-use crate::config::Door;
+use crate::config::ListenerName;
 use crate::context::Shared;
 use crate::context::bell::Wakeup;
 use crate::context::facts::Facts;
@@ -46,7 +46,7 @@ impl Process {
         for (kind, address) in [
             (ListenerKind::Resp, Some(listen.resp)),
             (ListenerKind::Resp, facts.settings.standalone()),
-            (ListenerKind::Peer, Some(listen.of_cpu(Door::Peer, CpuId(0)))),
+            (ListenerKind::Peer, Some(listen.of_cpu(ListenerName::Peer, CpuId(0)))),
         ] {
             let Some(address) = address.map(Address::Tcp) else { continue };
             cpu.add_listener(cpu_transport.listen(network, address.clone()), kind, &address);

@@ -25,7 +25,7 @@ fn for_people(status: &Value) -> String {
     let leader = status["leader"].as_u64().map_or("unknown here".to_owned(), |leader| format!("node {leader}"));
     let mut lines = vec![
         format!("node {} {part}", status["node"]),
-        format!("core     nodes {}, leader {leader}{}", core.join(" "), era(&status["era"])),
+        format!("core     nodes {}, leader {leader}{}", core.join(" "), core_config(&status["era"])),
         format!("groups   {}{}, largest loss generation {}", status["groups"], changing(status), status["loss_gen"]),
         format!("events   {} to {} retained", status["first_event"], status["last_event"]),
     ];
@@ -47,8 +47,8 @@ fn changing(status: &Value) -> String {
     count.map_or(String::new(), |count| format!(", {count} of them changing"))
 }
 
-fn era(era: &Value) -> String {
-    era.as_u64().map_or(String::new(), |era| format!(", configuration {era}"))
+fn core_config(core_config: &Value) -> String {
+    core_config.as_u64().map_or(String::new(), |core_config| format!(", configuration {core_config}"))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use quorate_server::report::stats::{Latencies, Stats};
 use crate::cli::cluster::event_summary::{Happenings, Line};
 use crate::cli::cluster::events;
 use crate::cli::cluster::status::TIMEOUT;
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::nodes::{Node, Nodes, ask_json};
 use crate::cli::resp_client::{AskError, Asker};
 
@@ -103,7 +103,7 @@ fn ask_stats(asker: &mut Asker) -> Result<Counters, AskError> {
 
 impl<'a> Sampler<'a> {
     /// Takes the first sample, which has no rates yet.
-    pub(super) fn open(endpoint: &'a Door) -> Result<Self, AskError> {
+    pub(super) fn open(endpoint: &'a ConnectArgs) -> Result<Self, AskError> {
         let mut nodes = Nodes::open(endpoint, TIMEOUT)?;
         nodes.ask_any(ask_stats)?;
         let (previous, happenings, overview) = Default::default();

@@ -16,7 +16,7 @@ use serde::Deserialize;
 use super::failed;
 use crate::cli::Failure;
 use crate::cli::cluster::status::{ask_node, failure};
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::resp_client::{AskError, Asker, Reply};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ const RETRY_AFTER: [Duration; 2] = [Duration::from_millis(1), Duration::from_mil
 const BATCH_BYTES: usize = 8 << 20;
 
 pub(super) struct Source<'a> {
-    endpoint: &'a Door,
+    endpoint: &'a ConnectArgs,
     /// The last slot of each range with the address of its leader's thread, as last heard.
     leaders: Vec<(Slot, String)>,
     /// Every address heard of, never none. The first one is asked for the topology and the core's keys.
@@ -48,7 +48,7 @@ impl From<AskError> for Stop {
 }
 
 impl<'a> Source<'a> {
-    pub(super) fn connect(endpoint: &'a Door) -> Result<(Self, Report), Failure> {
+    pub(super) fn connect(endpoint: &'a ConnectArgs) -> Result<(Self, Report), Failure> {
         let mut asker = endpoint.open_for(ANSWER_WITHIN).map_err(failure)?;
         let report = ask_node(&mut asker).map_err(failure)?;
         // Whatever is wrong with this node is said at once.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::positions::{Positions, TopicPosition};
 use crate::cli::cluster::partition::Placement;
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::nodes::{Nodes, ask_json};
 use crate::cli::resp_client::{AskError, Asker, Reply};
 use crate::connectors::kafka::BrokerError;
@@ -39,7 +39,7 @@ pub(super) struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    pub(super) fn open(endpoint: &'a Door, key: String) -> Result<Self, AskError> {
+    pub(super) fn open(endpoint: &'a ConnectArgs, key: String) -> Result<Self, AskError> {
         let mut nodes = Nodes::open(endpoint, REPLY_TIMEOUT)?;
         let load = |asker: &mut Asker| match asker.ask(&[b"GET", key.as_bytes()])? {
             Reply::Bulk(json) => serde_json::from_slice(&json).map_err(|_| AskError::Refused {

@@ -24,7 +24,7 @@ use super::{TIMEOUT, failed, items};
 use crate::archive::Directory;
 use crate::cli::Failure;
 use crate::cli::cluster::status::{ask_node, failure};
-use crate::cli::endpoint::Door;
+use crate::cli::endpoint::ConnectArgs;
 use crate::cli::resp_client::{AskError, Asker, Reply};
 use crate::cli::terminal::{escaped, write_output};
 use crate::client::follow::StreamId;
@@ -54,7 +54,7 @@ pub(in crate::cli) struct Options {
     #[arg(long)]
     once: bool,
     #[command(flatten)]
-    endpoint: Door,
+    endpoint: ConnectArgs,
 }
 
 /// Returns the last line to print.
