@@ -51,7 +51,7 @@ mod versions;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
 use crate::base::scheduler::{Job, Scheduler};
 use crate::base::time::{Instant, earlier};
@@ -159,11 +159,11 @@ impl Engine {
     /// Creates the engine of one CPU with the groups that live on it.
     ///
     /// A host with a consistent core gives [undecided](GroupConfig::undecided) groups, and passes in the core's updates. Its
-    /// peers may run the previous release, so the engine produces nothing newer until [`Engine::advance_feature_version`].
+    /// peers may run the previous release, so the engine produces nothing newer until [`Engine::advance_upgrade`].
     /// A panic in one group is [contained](Engine::take_panics).
     ///
     /// A host without a core gives each group's first configuration, [with incarnations](GroupConfig::with_incarnation), and
-    /// must never start an incarnation twice. The engine uses the latest feature version. A panic reaches the host, because
+    /// must never start an incarnation twice. No upgrade is pending. A panic reaches the host, because
     /// nothing could replace the replica.
     ///
     /// Cost: touches all the memory of the log, so that nothing is faulted in later.
@@ -211,7 +211,7 @@ impl Engine {
             engine.mark_dirty(position);
         }
         for active in first {
-            engine.advance_feature_version(FeatureVersion::LATEST);
+            engine.advance_upgrade(UpgradeStage::Finalized);
             let update = ConfigUpdate { version: 1, active, pending: None, learners: Vec::new() };
             engine.handle_config_update(Instant(0), update.active.group, &update, false);
         }
@@ -231,12 +231,10 @@ impl Engine {
         self.shared.me = replica;
     }
 
-    /// Records that every node of the cluster supports `version`. A lower version than before is ignored.
-    ///
-    /// A host with a core passes on the version that the core reports.
+    /// Records how far the core has come with the upgrade. An earlier stage than before is ignored.
     #[inline]
-    pub fn advance_feature_version(&mut self, version: FeatureVersion) {
-        self.shared.feature_version = self.shared.feature_version.max(version);
+    pub fn advance_upgrade(&mut self, stage: UpgradeStage) {
+        self.shared.upgrade = self.shared.upgrade.max(stage);
     }
 
     /// Handles one input; performs nothing.
@@ -434,8 +432,8 @@ impl Engine {
     }
 
     #[inline]
-    pub(crate) fn feature_version(&self) -> FeatureVersion {
-        self.shared.feature_version
+    pub(crate) fn upgrade(&self) -> UpgradeStage {
+        self.shared.upgrade
     }
 
     /// Whether `group` lives here.
@@ -742,7 +740,7 @@ fn shared_by(groups: &[GroupConfig], settings: Settings, me: ReplicaId) -> Share
         settings: settings.with_group_count(groups.len()),
         me,
         outboxes: Default::default(),
-        feature_version: FeatureVersion::V6,
+        upgrade: UpgradeStage::Pending,
         machine_versions: BTreeMap::new(),
         runs_chores: true,
         outputs: OutputQueue::default(),

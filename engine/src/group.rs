@@ -33,7 +33,7 @@ pub mod waiting;
 
 use std::collections::VecDeque;
 
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
 use crate::base::planted::{self, coherence, rule};
 use crate::base::scheduler::Scheduler;
@@ -96,7 +96,7 @@ pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) me: ReplicaId,
     /// Decides which entries, messages and records this CPU may produce.
-    pub(crate) feature_version: FeatureVersion,
+    pub(crate) upgrade: UpgradeStage,
     pub(crate) outboxes: outboxes::Outboxes,
     pub(crate) machine_versions: ActiveVersions,
     /// Whether the host submits chores, without which no poll on an instance begins or ends.

@@ -520,10 +520,10 @@ impl<O: Copy> Shard<O> {
         (sink, sharing): (&Sink, Sharing),
         acceptance: &Acceptance,
     ) {
-        let (table, version) = (self.table(), self.engine.feature_version());
+        let (table, upgrade) = (self.table(), self.engine.upgrade());
         let claims = table.ranges().filter_map(|(group, slots)| {
             let claim = sink.claim(group);
-            (!acceptance.admits((slots, table.loss_gen(group)), (claim, sharing), version)).then_some((group, claim))
+            (!acceptance.admits((slots, table.loss_gen(group)), (claim, sharing), upgrade)).then_some((group, claim))
         });
         let claims: FlatMap<GroupId, Claim> = claims.collect();
         self.pending.router.set_loading(claims.keys().copied().collect());

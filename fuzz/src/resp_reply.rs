@@ -20,7 +20,7 @@ use quorate::resp::table::{Argument, ArgumentKind, CommandRow};
 use quorate::resp::{Encoder, Limits, Outcome, Parsed, Parser, Protocol, Session, Trust};
 use quorate_engine::config::{Config, Placement};
 use quorate_engine::engine::{Engine, Input};
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feature::UpgradeStage;
 use quorate_engine::ids::{GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::collections::timeout_of;
@@ -91,7 +91,7 @@ impl Node {
             now,
             session,
             server,
-            parts: Parts::for_version(FeatureVersion::LATEST),
+            parts: Parts::at(UpgradeStage::Finalized),
             requests: 0,
             blocked: Vec::new(),
             reply_bytes: 0,

@@ -15,15 +15,15 @@ pub struct FeatureVersion(u8);
 impl FeatureVersion {
     /// The first release, which does not advertise a version.
     pub const V1: Self = Self(1);
-    /// Adds extension commands, such as transactions, bundles of appends, and core store format 4.
+    /// Adds extension commands, such as transactions, and core store format 4.
     pub const V2: Self = Self(2);
-    /// Adds core store format 5, and the commands, messages and records that `docs/upgrading.md` lists.
+    /// Adds core store format 5.
     pub const V3: Self = Self(3);
-    /// Adds core store format 6, and the commands and messages that `docs/upgrading.md` lists.
+    /// Adds core store format 6.
     pub const V4: Self = Self(4);
-    /// Adds core store format 7, and the entries and messages that `docs/upgrading.md` lists.
+    /// Adds core store format 7.
     pub const V5: Self = Self(5);
-    /// Adds core store format 8, and the entries and messages that `docs/upgrading.md` lists.
+    /// Adds core store format 8.
     pub const V6: Self = Self(6);
     /// Adds core store format 9, and the entries and messages that `docs/changelog.md` lists.
     pub const V7: Self = Self(7);
@@ -73,6 +73,23 @@ impl Default for FeatureVersion {
 impl fmt::Display for FeatureVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
+    }
+}
+
+/// All that the data path knows of versions: whether it may produce what the previous release cannot read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum UpgradeStage {
+    /// Some nodes may run the previous release, or go back to it.
+    #[default]
+    Pending,
+    /// Every node runs this release or a later one.
+    Finalized,
+}
+
+impl From<FeatureVersion> for UpgradeStage {
+    #[inline]
+    fn from(version: FeatureVersion) -> Self {
+        if version >= FeatureVersion::LATEST { Self::Finalized } else { Self::Pending }
     }
 }
 

@@ -57,7 +57,7 @@ impl Engine {
             is_cutting_over: _,
         } = self;
         let Shared {
-            feature_version: _,
+            upgrade: _,
             outboxes: _,
             machine_versions: _,
             runs_chores: _,

@@ -149,7 +149,7 @@ impl Shared {
     }
 
     /// Returns the limit for writes that [only drain](crate::machine::growth::only_drains) it.
-    pub(super) fn draining_limit(&self, peers: &[Peer]) -> usize {
+    pub(super) fn draining_limit(&self) -> usize {
         let max = self.memory.max;
         let overdraft = (max / OVERDRAFT).max(OVERDRAFT_BYTES_MIN);
         max.saturating_add(overdraft)
@@ -160,7 +160,7 @@ impl Shared {
     pub(super) fn trimming_limit(&self, peers: &[Peer]) -> usize {
         let nodes = peers.iter().filter(|peer| limits_writes(peer)).map(|peer| peer.node);
         let reports = nodes.chain([self.me.node]).filter_map(|node| self.memory.by_node.get(&node));
-        reports.map(|node| node.trimming_limit).fold(self.memory.max.midpoint(self.draining_limit(peers)), usize::min)
+        reports.map(|node| node.trimming_limit).fold(self.memory.max.midpoint(self.draining_limit()), usize::min)
     }
 }
 

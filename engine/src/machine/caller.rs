@@ -14,7 +14,7 @@ use super::command::{Command, Op};
 use super::order::{Position, encode_envelope};
 use super::scope::Scope;
 use super::{custom, floor, pending};
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 
 /// Returns the user that a valid command names, carried or not.
 #[inline]
@@ -44,29 +44,29 @@ pub(super) fn has_scope(command: &Command<'_>) -> bool {
 /// Cost: it copies a command that takes a user or has an id of the application's choice.
 #[inline]
 #[must_use]
-pub fn attribute(command: &Command<'_>, user: Option<&str>, version: FeatureVersion) -> Option<Vec<u8>> {
+pub fn attribute(command: &Command<'_>, user: Option<&str>, upgrade: UpgradeStage) -> Option<Vec<u8>> {
     if command.op == Op::Carry {
-        attribute_carried(command, user, version)
-    } else if floor::is_command(command) && version >= FeatureVersion::V7 {
+        attribute_carried(command, user, upgrade)
+    } else if floor::is_command(command) && upgrade == UpgradeStage::Finalized {
         Some(floor::in_scope(command, Scope::of(user))?.into_bytes())
-    } else if let Some(number) = pending::sender_mark(command, user, version) {
+    } else if let Some(number) = pending::sender_mark(command, user, upgrade) {
         Some(encode(&Command { number, ..*command }))
     } else {
         let value = value_for(command, Some(user?))?;
-        let time = if command.op == Op::Pending { pending::response_mark(version) } else { command.time };
+        let time = if command.op == Op::Pending { pending::response_mark(upgrade) } else { command.time };
         Some(encode(&Command { value: &value, time, ..*command }))
     }
 }
 
-fn attribute_carried(command: &Command<'_>, user: Option<&str>, version: FeatureVersion) -> Option<Vec<u8>> {
-    let write = user.and_then(|_| attribute(&Carried::read(command)?.1, user, version));
+fn attribute_carried(command: &Command<'_>, user: Option<&str>, upgrade: UpgradeStage) -> Option<Vec<u8>> {
+    let write = user.and_then(|_| attribute(&Carried::read(command)?.1, user, upgrade));
     let id = Carried::request_of(command);
     let names_user = |bytes: &[u8]| Command::decode(bytes).is_ok_and(|write| user_of(&write).is_some());
     let reserved = user
         .filter(|_| write.as_deref().is_some_and(names_user))
         .and_then(|user| Some(ApplicationId::decode(id?)?.only_for(user)));
     let id = reserved.as_deref().or(id);
-    let scoped = id.and_then(|id| Scope::encode(id, user, version));
+    let scoped = id.and_then(|id| Scope::encode(id, user, upgrade));
     if write.is_none() && scoped.is_none() {
         return None;
     }
@@ -114,10 +114,10 @@ mod tests {
     fn a_write_with_a_user_is_still_a_retry_of_one_without() {
         for sent in [confirmation(b""), encode(&Call::new(b"k", "book", b"buy 1").encode().command())] {
             let sent = Command::check(&sent).unwrap();
-            let logged = attribute(&sent, Some("ann"), FeatureVersion::V6).unwrap();
+            let logged = attribute(&sent, Some("ann"), UpgradeStage::Pending).unwrap();
             let logged = Command::check(&logged).unwrap();
             assert_eq!([user_of(&sent), user_of(&logged)], [None, Some("ann")]);
-            assert!(!logged.needs_upgrade(FeatureVersion::V6));
+            assert!(!logged.needs_upgrade(UpgradeStage::Pending));
             assert_eq!(Call::arguments_of(&logged), Call::arguments_of(&sent));
             assert_ne!(logged.request_digest(), sent.request_digest());
             assert_eq!(digest_without_user(&logged), Some(sent.request_digest()));
@@ -129,7 +129,7 @@ mod tests {
     fn a_carried_call_keeps_its_token_and_reserves_its_id() {
         let call = Call::new(b"k", "book", b"").with_fence(EntryId::START);
         let call = call.with_id(b"7", Duration::from_secs(1)).unwrap();
-        let logged = attribute(&call.command(&mut Vec::new()), Some("ann"), FeatureVersion::V6).unwrap();
+        let logged = attribute(&call.command(&mut Vec::new()), Some("ann"), UpgradeStage::Pending).unwrap();
         let logged = Command::check(&logged).unwrap();
         assert_eq!(user_of(&logged), Some("ann"));
         assert_eq!(Carried::read(&logged).unwrap().0.fence, Some(EntryId::START));
@@ -140,7 +140,7 @@ mod tests {
     fn the_id_of_a_lane_is_reserved_too() {
         let (id, write) = (lane::encode(b"a", 1, LogTime(1)), confirmation(b""));
         let logged =
-            attribute(&Carried { fence: None, request: Some(&id) }.around(&write), Some("ann"), FeatureVersion::V6)
+            attribute(&Carried { fence: None, request: Some(&id) }.around(&write), Some("ann"), UpgradeStage::Pending)
                 .unwrap();
         assert!(ApplicationId::decode(Command::check(&logged).unwrap().key).is_some_and(|id| id.has_owner()));
     }
@@ -148,26 +148,26 @@ mod tests {
     #[test]
     fn bytes_behind_a_confirmation_do_not_become_part_of_its_user() {
         let sent = confirmation(&[10, 0, 0, 0, b'b', b'o', b'b']);
-        let logged = attribute(&Command::check(&sent).unwrap(), Some("ann"), FeatureVersion::V6).unwrap();
+        let logged = attribute(&Command::check(&sent).unwrap(), Some("ann"), UpgradeStage::Pending).unwrap();
         assert_eq!(user_of(&Command::check(&logged).unwrap()), Some("ann"));
     }
 
     #[test]
     fn a_cancellation_has_its_sender_from_version_7_and_is_still_a_retry_of_one_without() {
         let sent = Command { flags: Flags(PendingVerb::Cancel as u8), value: b"1", ..Command::new(Op::Pending, b"k") };
-        assert_eq!(attribute(&sent, Some("ann"), FeatureVersion::V6), None);
-        assert_eq!(attribute(&sent, None, FeatureVersion::V7), None);
-        let logged = attribute(&sent, Some("ann"), FeatureVersion::V7).unwrap();
+        assert_eq!(attribute(&sent, Some("ann"), UpgradeStage::Pending), None);
+        assert_eq!(attribute(&sent, None, UpgradeStage::Finalized), None);
+        let logged = attribute(&sent, Some("ann"), UpgradeStage::Finalized).unwrap();
         let logged = Command::check(&logged).unwrap();
-        assert!(is_stated(&logged) && logged.needs_upgrade(FeatureVersion::V6));
+        assert!(is_stated(&logged) && logged.needs_upgrade(UpgradeStage::Pending));
         assert_eq!(logged.request_digest(), sent.request_digest());
     }
 
     #[test]
     fn other_commands_take_no_user() {
-        assert_eq!(attribute(&Command::new(Op::Set, b"k"), Some("ann"), FeatureVersion::V6), None);
+        assert_eq!(attribute(&Command::new(Op::Set, b"k"), Some("ann"), UpgradeStage::Pending), None);
         assert_eq!(
-            attribute(&Call::query(b"k", "book", b"").encode().command(), Some("ann"), FeatureVersion::V6),
+            attribute(&Call::query(b"k", "book", b"").encode().command(), Some("ann"), UpgradeStage::Pending),
             None
         );
     }

@@ -45,7 +45,7 @@ use super::legacy::{
     IDENTIFYING, MARKS, OPTIONAL_TOKEN, REPLY_LIMIT, REPLY_LIMIT_SHIFT, REVISED, REVISED_AGAIN, Rules, UNLIMITED,
     UNWATCHED,
 };
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::planted;
 
 /// An encoded extension command, as the builders of the modules return it.
@@ -214,12 +214,12 @@ pub(super) fn digest_with(envelope: &Command<'_>, arguments: &[u8]) -> u64 {
 }
 
 /// Returns the offset and the new bytes of the field that holds the marks of a write, carried or not; `None` if it gets none.
-pub(crate) fn revision(command: &Command<'_>, version: FeatureVersion) -> Option<(Range<usize>, [u8; 8])> {
+pub(crate) fn revision(command: &Command<'_>, upgrade: UpgradeStage) -> Option<(Range<usize>, [u8; 8])> {
     let executed = command.executed();
     let Opcode::Extension(..) = executed.opcode() else { return None };
     let marks = collection_marks(&executed).or_else(|| {
         let revised = if executed.descriptor().has_revision { REVISED } else { 0 };
-        let may_revise_again = version >= FeatureVersion::V7 || planted::is(planted::common::FEATURE_GATE_DROPPED);
+        let may_revise_again = upgrade == UpgradeStage::Finalized || planted::is(planted::common::FEATURE_GATE_DROPPED);
         let is_revised_again = may_revise_again && super::events::has_second_revision(&executed);
         Some(revised | if is_revised_again { REVISED_AGAIN } else { 0 }).filter(|marks| *marks != 0)
     })?;

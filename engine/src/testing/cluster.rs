@@ -12,7 +12,7 @@ mod words;
 
 use std::collections::VecDeque;
 
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::{FeatureVersion, UpgradeStage};
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, NodeId, ReplicaId};
 use crate::base::slots::{SlotMap, slot_of};
 use crate::base::time::Instant;
@@ -68,7 +68,7 @@ pub struct Cluster {
     /// Nodes that the core cannot reach.
     untold: FlatSet<NodeId>,
     config: Config,
-    feature_version: FeatureVersion,
+    upgrade: UpgradeStage,
     machines: Machines,
     /// The running processes.
     nodes: FlatMap<NodeId, (ReplicaId, Engine)>,
@@ -94,13 +94,13 @@ impl Cluster {
     /// Starts three nodes with one group, which run the application's state machines.
     #[must_use]
     pub fn start_with_machines(config: Config, machines: Machines) -> Self {
-        Self::start_at_version(config, machines, FeatureVersion::LATEST)
+        Self::start_at(config, machines, UpgradeStage::Finalized)
     }
 
     /// Starts three nodes with one group, whose engines are at this feature version.
     #[must_use]
-    pub fn start_at_version(config: Config, machines: Machines, feature_version: FeatureVersion) -> Self {
-        Self { machines, feature_version, ..Self::stopped(3, 1, 3, 2, config) }.start_nodes(3)
+    pub fn start_at(config: Config, machines: Machines, upgrade: UpgradeStage) -> Self {
+        Self { machines, upgrade, ..Self::stopped(3, 1, 3, 2, config) }.start_nodes(3)
     }
 
     /// Starts one group on three nodes, each with its own configuration.
@@ -124,7 +124,7 @@ impl Cluster {
             keeps_learners: false,
             untold: FlatSet::new(),
             config,
-            feature_version: FeatureVersion::LATEST,
+            upgrade: UpgradeStage::Finalized,
             machines: Machines::default(),
             nodes: FlatMap::new(),
             stage: Stage::default(),
@@ -566,7 +566,7 @@ impl Cluster {
         let groups = (0..self.slots.group_count()).map(GroupId);
         let groups = groups.map(|group| GroupConfig::undecided(group, self.slots.slots_of(group)));
         let mut engine = Engine::new(self.settings(), me, groups.collect());
-        engine.advance_feature_version(self.feature_version);
+        engine.advance_upgrade(self.upgrade);
         engine.set_containing(false);
         engine
     }

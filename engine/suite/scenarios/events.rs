@@ -8,7 +8,7 @@ mod punctual;
 use std::time::Duration;
 
 use quorate_engine::config::Config;
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feature::UpgradeStage;
 use quorate_engine::machine::command::{Command, resolve_absolute};
 use quorate_engine::machine::custom::Machines;
 use quorate_engine::machine::events::reply::{EventInfo, EventState, Page, Pending, WriteResult};
@@ -46,8 +46,8 @@ impl Shop {
         Self::open(warm(config), sources, change)
     }
 
-    fn start_at(version: FeatureVersion, sources: &str, change: impl FnOnce(&mut StreamOptions)) -> Self {
-        let mut cluster = Cluster::start_at_version(config(), Machines::default(), version);
+    fn start_at(upgrade: UpgradeStage, sources: &str, change: impl FnOnce(&mut StreamOptions)) -> Self {
+        let mut cluster = Cluster::start_at(config(), Machines::default(), upgrade);
         cluster.run_for(5);
         Self::open(cluster, sources, change)
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feature::UpgradeStage;
 use quorate_engine::machine::caller::attribute;
 use quorate_engine::machine::command::{Command, push_item};
 use quorate_engine::machine::custom::journal::{self, Switch};
@@ -87,7 +87,7 @@ fn call(script: &mut Script<'_>, key: &[u8], input: &[u8]) -> Vec<u8> {
     let encoded = Call::new(key, Echo::NAME, input).encode();
     // A leader puts the version there, with a mark that old entries lack.
     let call = Command { time: script.choose(&[1, (1 << 32) + 1, 0, 2]), ..encoded.command() };
-    attribute(&call, script.choose(&[None, Some("ann")]), FeatureVersion::LATEST).unwrap_or_else(|| encode(&call))
+    attribute(&call, script.choose(&[None, Some("ann")]), UpgradeStage::Finalized).unwrap_or_else(|| encode(&call))
 }
 
 /// Returns an entry of a timer, an audit or a poll, or one that emits events to `stream`.

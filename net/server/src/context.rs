@@ -50,7 +50,7 @@ use dashmap::{DashMap, DashSet};
 use parking_lot::Mutex;
 use quorate_client::wire::Audience;
 use quorate_engine::control::founding::ClusterIdentity;
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feature::{FeatureVersion, UpgradeStage};
 use quorate_engine::ids::{CpuId, GroupId, NodeId, ReplicaId};
 use quorate_engine::serving::Frequencies;
 use quorate_engine::sync::lines::leased::LeasedReader;
@@ -237,6 +237,11 @@ impl Shared {
     /// Returns the cluster's feature version as known here. It gates what this node proposes and sends.
     pub(crate) fn feature_version(&self) -> FeatureVersion {
         self.upgrade.version()
+    }
+
+    #[inline]
+    pub(crate) fn upgrade_stage(&self) -> UpgradeStage {
+        self.feature_version().into()
     }
 
     /// Returns how many connections of the cluster a message reaches, as far as this node knows.

@@ -217,7 +217,7 @@ impl Cpu {
         front.env.count(|counters| &counters.turns);
         front.env.counters().thread.set_idle(false);
         front.follow_users();
-        shard.engine_mut().advance_feature_version(front.env.shared.feature_version());
+        shard.engine_mut().advance_upgrade(front.env.shared.upgrade_stage());
         let mut has_worked = has_received;
         Row::for_each(
             #[inline(always)]

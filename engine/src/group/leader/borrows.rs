@@ -58,7 +58,6 @@ impl Leading<'_> {
             queue: &leader.queue,
             held_up: &leader.held_up,
             links: &shared.links,
-            feature_version: shared.feature_version,
             runs_chores: shared.runs_chores,
             wall_clock: &shared.wall_clock,
             replica: self.replica,

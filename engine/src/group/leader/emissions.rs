@@ -15,7 +15,6 @@ use super::borrows::Appender;
 use super::expiry::Expiry;
 use super::queue::Step;
 use super::replication::{Replication, Status};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::Instant;
 use crate::config::Settings;
@@ -187,9 +186,7 @@ impl Emissions {
         let (mut entry, mut burst_bytes) = (core::mem::take(&mut self.buffer), 0);
         self.emitter.advance(applied);
         self.rivals.scan(log.replica(), log.pool());
-        while let Some(slot) =
-            self.emitter.next_entry(scope_of(log.state(), log.settings, log.feature_version), &mut entry)
-        {
+        while let Some(slot) = self.emitter.next_entry(scope_of(log.state(), log.settings), &mut entry) {
             if log.exceeds_share(entry.len()) || burst_bytes > BURST_BYTES_MAX {
                 return Err(Delay::Busy);
             }
@@ -300,7 +297,7 @@ fn has_unapplied_input(log: &Appender<'_>, last: LogIndex, key: Option<&[u8]>) -
     found
 }
 
-fn scope_of<'a>(state: &'a State, settings: &Settings, feature_version: FeatureVersion) -> EmitScope<'a> {
+fn scope_of<'a>(state: &'a State, settings: &Settings) -> EmitScope<'a> {
     let entry_bytes_max = settings.regular_bytes_max();
     EmitScope { instances: state.module(), keys: state.keys(), entry_bytes_max }
 }

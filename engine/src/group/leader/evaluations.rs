@@ -280,8 +280,7 @@ impl Leading<'_> {
         let regular_max = settings.regular_bytes_max();
         // The key, the id and the heads around them.
         let framing_bytes = command.routing_key().len() + 256;
-        let (used, draining) =
-            (shared.used_bytes + shared.reserved_bytes, shared.draining_limit(self.leader.replication.peers()));
+        let (used, draining) = (shared.used_bytes + shared.reserved_bytes, shared.draining_limit());
         // A refusal would lose what was popped.
         let memory_limit = if is_give_back(command) { draining } else { self.room(shared).memory_limit() };
         let limits = Limits {
@@ -312,7 +311,7 @@ impl Leading<'_> {
             id: EntryId { epoch: self.leader.replication.epoch(self.config), index: self.replica.log.last().next() },
             time,
             wall_clock_ns: shared.wall_clock.map_or(time.0.cast_signed(), |clock| clock.unix_ns(now)),
-            version: shared.feature_version,
+            upgrade: shared.upgrade,
             limits,
             evaluator: evaluations.evaluator.as_deref(),
             refusal: &refusal,

@@ -4,7 +4,6 @@
 use super::Leader;
 use super::borrows::Parts;
 use super::replication::{Commit, LeaseUse, Network, Outcome, Released, Synced};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use crate::base::scheduler::Scheduler;
 use crate::base::time::Instant;
@@ -214,11 +213,6 @@ impl Network for Shared {
     #[inline(always)]
     fn me(&self) -> ReplicaId {
         self.me
-    }
-
-    #[inline(always)]
-    fn feature_version(&self) -> FeatureVersion {
-        self.feature_version
     }
 
     #[inline(always)]

@@ -25,7 +25,6 @@ mod responses;
 mod sending;
 mod steady;
 
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::base::planted;
 use crate::base::scheduler::Scheduler;
@@ -371,7 +370,6 @@ impl Replicator<'_> {
 pub(in crate::group) trait Network {
     fn settings(&self) -> &Settings;
     fn me(&self) -> ReplicaId;
-    fn feature_version(&self) -> FeatureVersion;
     /// Whether an echo waits for the write-ahead log.
     fn is_sync(&self) -> bool;
     /// Returns the memory of the logs.

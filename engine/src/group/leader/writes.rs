@@ -30,7 +30,7 @@ impl Leading<'_> {
         request: &Request<'_>,
         command: &Command<'_>,
     ) -> Result<Submitted, Refusal> {
-        let Some(marked) = self.replica.state.with_fencing_marks(request.slot, shared.feature_version, command) else {
+        let Some(marked) = self.replica.state.with_fencing_marks(request.slot, shared.upgrade, command) else {
             return self.submit_write(shared, now, request, *command);
         };
         let command = Command::decode(&marked).expect("encoded just now");
@@ -268,6 +268,6 @@ fn leader_patch(shared: &Shared, command: &Command<'_>) -> Option<(Range<usize>,
     match limit_at(command) {
         Some(at) => Some((at, (shared.settings.value_bytes_max as u64).to_le_bytes())),
         None => extension::reply_limit(command, shared.settings.answer_bytes_max / 2)
-            .or_else(|| extension::revision(command, shared.feature_version)),
+            .or_else(|| extension::revision(command, shared.upgrade)),
     }
 }

@@ -23,7 +23,7 @@ use core::ops::Deref;
 use super::application::{ApplicationId, Lifetime, NAME_BYTES_MAX};
 use super::request::session_of;
 use super::source::source_of;
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::ids::Slot;
 use crate::machine::keys::kv::digest_of_record;
 use crate::machine::table::{Record, Table};
@@ -50,8 +50,8 @@ impl Scope {
     /// Encodes a request id in the scope of a named user, or else of `default`. Returns `None` if `version` has no scopes or the id
     /// needs none, like the random ids with a deadline that the native clients choose.
     #[must_use]
-    pub fn encode(id: &[u8], user: Option<&str>, version: FeatureVersion) -> Option<Vec<u8>> {
-        if version < FeatureVersion::V7 {
+    pub fn encode(id: &[u8], user: Option<&str>, upgrade: UpgradeStage) -> Option<Vec<u8>> {
+        if upgrade == UpgradeStage::Pending {
             None
         } else if let Some(application) = ApplicationId::decode(id) {
             matches!(application.lifetime(), Lifetime::For(_)).then(|| Self::of(user).before(id))

@@ -15,7 +15,7 @@
 use core::num::NonZeroU32;
 
 use super::{PendingVerb, Said, Terms};
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::machine::command::{Command, Op, items, push_item};
 use crate::machine::leases::lease::shown;
 use crate::machine::legacy::{OWN_NAME, Rules};
@@ -55,8 +55,8 @@ impl Terms<'_> {
 }
 
 /// Returns the `time` of a named user's response. It is no part of the request digest, so a retry may have another.
-pub(in crate::machine) fn response_mark(version: FeatureVersion) -> i64 {
-    if version >= FeatureVersion::V7 { OWN_NAME } else { 0 }
+pub(in crate::machine) fn response_mark(upgrade: UpgradeStage) -> i64 {
+    if upgrade == UpgradeStage::Finalized { OWN_NAME } else { 0 }
 }
 
 /// Whether a response names its user and has the mark of feature version 7.
@@ -98,8 +98,8 @@ pub(super) fn refuse(terms: &[u8], write: &Command<'_>, said: &Said<'_>) -> Opti
 
 /// Returns the `number` of a submission or cancellation as sent by a named user, if `version` has one.
 #[inline]
-pub(in crate::machine) fn sender_mark(write: &Command<'_>, user: Option<&str>, version: FeatureVersion) -> Option<i64> {
-    (takes_sender(write) && user.is_some() && version >= FeatureVersion::V7)
+pub(in crate::machine) fn sender_mark(write: &Command<'_>, user: Option<&str>, upgrade: UpgradeStage) -> Option<i64> {
+    (takes_sender(write) && user.is_some() && upgrade == UpgradeStage::Finalized)
         .then(|| (HAS_SENDER << u32::BITS) | i64::from(Scope::of(user).short().get()))
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
 use crate::machine::caller;
@@ -39,14 +39,8 @@ impl<'a> Command<'a> {
     /// Whether a cluster at `version` must refuse this valid command, because some node may not understand it.
     #[inline]
     #[must_use]
-    pub fn needs_upgrade(&self, version: FeatureVersion) -> bool {
-        version < FeatureVersion::V7 && self.needs_version_7()
-    }
-
-    /// Returns the oldest supported feature version that has this valid command.
-    #[must_use]
-    pub fn min_version(&self) -> FeatureVersion {
-        if self.needs_version_7() { FeatureVersion::V7 } else { FeatureVersion::V6 }
+    pub fn needs_upgrade(&self, upgrade: UpgradeStage) -> bool {
+        upgrade == UpgradeStage::Pending && self.needs_version_7()
     }
 
     fn needs_version_7(&self) -> bool {

@@ -3,7 +3,7 @@ use core::time::Duration;
 use fastrand::Rng;
 
 use super::*;
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::ids::{EntryId, Epoch, LogIndex};
 use crate::machine::answer::AnswerSink;
 use crate::machine::application::{ApplicationId, Contents};
@@ -212,7 +212,7 @@ fn a_refusal_that_uses_up_no_id_leaves_none_in_a_copy_that_lacks_the_key() {
     let own_id = ApplicationId::encode(&stream, b"7", Contents::default(), Duration::from_secs(600)).unwrap();
     pair.finish(1_000, |pair, _| {
         for id in [&own_id[..], b"feed#1"] {
-            let id = Scope::encode(id, None, FeatureVersion::V7).unwrap();
+            let id = Scope::encode(id, None, UpgradeStage::Finalized).unwrap();
             pair.apply(Carried { fence: None, request: Some(&id) }.around(&refused));
         }
     });

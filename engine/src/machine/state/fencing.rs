@@ -5,7 +5,7 @@
 //! so the leader decides, and [marks](crate::machine::legacy) the entry.
 
 use super::State;
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::ids::Slot;
 use crate::machine::carried::Carried;
 use crate::machine::collections::output::{is_consumption, is_trim};
@@ -17,14 +17,9 @@ use crate::machine::table::AnyTable;
 impl State {
     /// Encodes a write, carried or not, with the marks that say how leases apply to it; `None` if it needs none.
     #[inline]
-    pub(crate) fn with_fencing_marks(
-        &self,
-        slot: Slot,
-        version: FeatureVersion,
-        write: &Command<'_>,
-    ) -> Option<Vec<u8>> {
+    pub(crate) fn with_fencing_marks(&self, slot: Slot, upgrade: UpgradeStage, write: &Command<'_>) -> Option<Vec<u8>> {
         let instances = self.module::<Instances>();
-        if version < FeatureVersion::V7 || !instances.has(slot) {
+        if upgrade == UpgradeStage::Pending || !instances.has(slot) {
             return None;
         } else if write.op == Op::Carry && Carried::read(write).is_some_and(|(carried, _)| carried.fence.is_some()) {
             // Without the mark, these would not look at the token.

@@ -5,7 +5,7 @@
 //! in the consistent core, by slot and loss generation. Later leaders and successors therefore need no database to serve.
 
 use super::Sink;
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::ids::{GroupId, Slot};
 use crate::base::slots::{SLOT_COUNT, SlotRange};
 use crate::util::flat::FlatMap;
@@ -53,14 +53,14 @@ impl Acceptance {
         &self,
         (slots, loss_gen): (SlotRange, u64),
         (claim, sharing): (Claim, Sharing),
-        version: FeatureVersion,
+        upgrade: UpgradeStage,
     ) -> bool {
         let is_recorded = self.has(slots, loss_gen);
         if claim == Claim::Refused && (sharing == Sharing::Shared || !is_recorded) {
             return false;
         }
         // The leaders of earlier releases keep no record.
-        version < FeatureVersion::V7
+        upgrade == UpgradeStage::Pending
             || (self.expires_rows.is_some() && (is_recorded || (self.was_in_use && loss_gen == 0)))
     }
 }
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn only_a_recorded_group_serves_without_the_database() {
         let unanswered = (Claim::Unanswered, Sharing::Shared);
-        let admits = |record: &Acceptance, group| record.admits(group, unanswered, FeatureVersion::V7);
+        let admits = |record: &Acceptance, group| record.admits(group, unanswered, UpgradeStage::Finalized);
         let (own, successor, other, lost) =
             ((range(0, 99), 0), (range(50, 99), 0), (range(100, 199), 0), (range(0, 99), 1));
         assert_eq!([own, successor, other, lost].map(|group| admits(&recorded(), group)), [true, true, false, false]);
@@ -162,13 +162,13 @@ mod tests {
 
         let in_use = Acceptance { was_in_use: true, ..recorded() };
         assert_eq!([other, lost].map(|group| admits(&in_use, group)), [true, false]);
-        assert!(Acceptance::default().admits(lost, unanswered, FeatureVersion::V6));
+        assert!(Acceptance::default().admits(lost, unanswered, UpgradeStage::Pending));
     }
 
     #[test]
     fn a_refusal_stops_a_group_unless_it_comes_from_one_outdated_file() {
-        for version in [FeatureVersion::V6, FeatureVersion::V7] {
-            let admits = |slots, sharing| recorded().admits((slots, 0), (Claim::Refused, sharing), version);
+        for upgrade in [UpgradeStage::Pending, UpgradeStage::Finalized] {
+            let admits = |slots, sharing| recorded().admits((slots, 0), (Claim::Refused, sharing), upgrade);
             assert!(!admits(range(0, 99), Sharing::Shared) && !admits(range(100, 199), Sharing::PerNode));
             assert!(admits(range(0, 99), Sharing::PerNode));
         }

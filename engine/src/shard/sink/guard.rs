@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::audit::Record;
 use super::rewrites::Due;
 use super::{Answer, Batch, Gap, LivePins, Mark, Overlap, Rewrite, Row, Transition, Unstored, WriteSet};
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::ids::LogIndex;
 use crate::machine::confirmed_mark::ConfirmedMark;
 
@@ -24,7 +24,7 @@ pub struct Guard {
     pub(super) copies: BTreeSet<Box<[u8]>>,
     pub(super) has_checked_copies: bool,
     pub(super) may_set_aside: bool,
-    pub(super) version: FeatureVersion,
+    pub(super) upgrade: UpgradeStage,
     /// Of a claim: what the database has confirmed to the sources of the group.
     pub(super) inherited_marks: Vec<ConfirmedMark>,
     /// Has every read-through key of the batch.
@@ -107,8 +107,8 @@ impl Guard {
     /// Returns the feature version that every node which shares the database supports.
     #[doc(hidden)]
     #[must_use]
-    pub fn version(&self) -> FeatureVersion {
-        self.version
+    pub fn upgrade(&self) -> UpgradeStage {
+        self.upgrade
     }
 
     /// Returns the answer to a claim, amended if a source among `overlaps` has lost commits. The group's own mark cannot show

@@ -485,7 +485,7 @@ impl Stream {
         let checks_sources = matches!(self.stage, Stage::Unclaimed { may_overwrite: false });
         self.guard.inherited_marks = if checks_sources { engine.inherited_marks(self.group) } else { Vec::new() };
         self.guard.has_checked_copies = engine.has_checked_copies(self.group);
-        self.guard.version = engine.feature_version();
+        self.guard.upgrade = engine.upgrade();
     }
 
     /// Forgets the earlier refusals of the rows in a batch. Nothing else keeps an unchecked key, should it be refused again.

@@ -11,7 +11,7 @@ use rapidhash::v3::rapidhash_v3;
 use super::bounds::Bounds;
 use super::interned::{Interned, Recorder};
 use super::mail::{Mail, Mails};
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, ReplicaId, Slot};
 use crate::base::slots::SlotRange;
 use crate::base::time::Instant;
@@ -241,7 +241,7 @@ impl Processes {
 
     fn engine(&self, me: ReplicaId) -> Engine {
         let mut engine = Engine::new(self.settings.clone(), me, vec![GroupConfig::undecided(GROUP, self.slots)]);
-        engine.advance_feature_version(FeatureVersion::LATEST);
+        engine.advance_upgrade(UpgradeStage::Finalized);
         engine.set_containing(false);
         engine
     }

@@ -15,7 +15,7 @@ use super::routing::{self, Connections, Origin};
 use super::swarm::Feature;
 use super::workloads::versions;
 use super::{End, Event, LossGen, Sim};
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::ids::{EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
@@ -169,7 +169,7 @@ impl Sim {
         }
         let count = rng.usize(..=node.inbox.len()).max(self.plan.turn_inputs_min).min(node.inbox.len());
         let roster = || self.core.iter().flat_map(|core| core.state.runs()).map(|replica| replica.node);
-        shard.engine_mut().advance_feature_version(self.upgrade.known_at(id, self.now));
+        shard.engine_mut().advance_upgrade(self.upgrade.known_at(id, self.now));
         shard.scheduler().begin_turn(clock, self.plan.draw_limits(&mut rng));
         let (mut sent, mut notices) = (Vec::new(), Vec::new());
         let mut performer = Performer {
@@ -180,7 +180,7 @@ impl Sim {
             passed_on: &mut node.passed_on,
             is_decided: self.plan.has(Feature::DatabaseFirst),
             route: self.plan.route,
-            feature_version: shard.engine().feature_version(),
+            upgrade: shard.engine().upgrade(),
             outage_min,
             now: self.now,
             from: replica,
@@ -428,7 +428,7 @@ impl Sim {
             engine.keep_entries_whole();
         }
         self.forget_memory_reports(id);
-        engine.advance_feature_version(self.upgrade.known_at(id, self.now));
+        engine.advance_upgrade(self.upgrade.known_at(id, self.now));
         crate::testing::collections::suspend_scripts(&mut engine, self.plan.script_pause_count);
         let lines = self.plan.lines_len.into_iter().flat_map(|len| engine.begin_offers(len)).collect();
         let rules = KeyRules {
@@ -521,7 +521,7 @@ pub(super) struct Performer<'a> {
     /// Whether clients' writes wait for the database.
     is_decided: bool,
     route: Route,
-    pub(super) feature_version: FeatureVersion,
+    pub(super) upgrade: UpgradeStage,
     pub(super) outage_min: Option<Duration>,
     pub(super) now: u64,
     pub(super) from: ReplicaId,

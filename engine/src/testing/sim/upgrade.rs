@@ -12,7 +12,7 @@ use super::node::{Performer, Sent};
 use super::plan::{MS, Plan};
 use super::swarm::Feature;
 use super::{Event, Sim};
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::{FeatureVersion, UpgradeStage};
 use crate::base::ids::NodeId;
 use crate::machine::command::Command;
 use crate::protocol::entry::EntryKind;
@@ -61,14 +61,14 @@ impl Upgrade {
     }
 
     /// Returns the cluster's version as a node knows it.
-    pub(super) fn known_at(&self, node: NodeId, now: u64) -> FeatureVersion {
+    pub(super) fn known_at(&self, node: NodeId, now: u64) -> UpgradeStage {
         let has_learned = self.finalized_at.is_some_and(|at| at + self.delays_ns[&node] <= now);
-        if has_learned { FeatureVersion::LATEST } else { self.first_version }
+        if has_learned { UpgradeStage::Finalized } else { self.first_version.into() }
     }
 
     /// Whether every node knows the latest version.
     pub(super) fn is_over(&self, now: u64) -> bool {
-        self.delays_ns.keys().all(|node| self.known_at(*node, now) == FeatureVersion::LATEST)
+        self.delays_ns.keys().all(|node| self.known_at(*node, now) == UpgradeStage::Finalized)
     }
 
     /// # Panics
@@ -76,7 +76,7 @@ impl Upgrade {
     pub(super) fn check_understood(&self, command: &[u8]) {
         if let (None, Ok(command)) = (self.finalized_at, Command::decode(command)) {
             let version = self.first_version;
-            assert!(!command.needs_upgrade(version), "{command:?} was sent at feature version {version}");
+            assert!(!command.needs_upgrade(version.into()), "{command:?} was sent at feature version {version}");
         }
     }
 }
@@ -134,7 +134,7 @@ impl Sim {
 impl Performer<'_> {
     /// Returns the refusal of a client's command that the node's feature version lacks, as the daemon's listeners do.
     pub(super) fn refuse_before_upgrade(&mut self, command: &[u8]) -> Option<Response<'static>> {
-        Command::decode(command).ok().filter(|command| command.needs_upgrade(self.feature_version))?;
+        Command::decode(command).ok().filter(|command| command.needs_upgrade(self.upgrade))?;
         self.sent.push(Sent::Note(REFUSED));
         Some(Failed::refused(Code::Unavailable, "the upgrade is not finalized").into())
     }

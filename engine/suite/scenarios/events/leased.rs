@@ -69,7 +69,7 @@ fn an_event_cannot_write_to_another_leased_tag_of_its_slot() {
 
 #[test]
 fn at_version_6_the_release_still_checks_the_write() {
-    let mut shop = Shop::start_at(FeatureVersion::V6, "", |_| {});
+    let mut shop = Shop::start_at(UpgradeStage::Pending, "", |_| {});
     take_lease(&mut shop, STREAM, b"A");
     assert_eq!(shop.0.call(goal(BILL).command()), "ACCEPTED");
     shop.0.run_for(300);

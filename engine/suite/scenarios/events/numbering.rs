@@ -51,12 +51,12 @@ fn a_retry_whose_id_is_forgotten_is_still_told_from_a_new_event() {
 
 #[test]
 fn at_version_6_a_number_with_another_id_is_still_a_duplicate() {
-    let mut shop = Shop::start_at(FeatureVersion::V6, "a", |_| {});
+    let mut shop = Shop::start_at(UpgradeStage::Pending, "a", |_| {});
     shop.add(&sequenced(10, "old", 1));
     assert_eq!(offer(&mut shop, &sequenced(20, "new", 1)), "DUPLICATE");
     let mut options = StreamOptions::default();
     options.retire = vec![b"a".into()];
-    assert_eq!(options.build(STREAM).unwrap().command().min_version(), FeatureVersion::V7);
+    assert!(options.build(STREAM).unwrap().command().needs_upgrade(UpgradeStage::Pending));
 }
 
 #[test]

@@ -148,7 +148,7 @@ fn an_event_does_not_leave_with_an_earlier_one_of_its_timestamp() {
 
 #[test]
 fn at_version_6_idleness_still_passes_the_newest_timestamp() {
-    let mut shop = Shop::start_at(FeatureVersion::V6, "", |_| {});
+    let mut shop = Shop::start_at(UpgradeStage::Pending, "", |_| {});
     shop.add(&event(SECOND, "one"));
     shop.0.run_for(300);
     assert_eq!(shop.add(&event(SECOND, "two")), "TOOLATE");

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_engine::Level;
 use quorate_engine::config::Config;
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feature::UpgradeStage;
 use quorate_engine::ids::{GroupId, LogIndex, NodeId, Slot};
 use quorate_engine::machine::collections;
 use quorate_engine::machine::command::{Command, Op};
@@ -67,11 +67,11 @@ impl Machine for Source {
 }
 
 fn start() -> Cluster {
-    start_with(config(), FeatureVersion::LATEST)
+    start_with(config(), UpgradeStage::Finalized)
 }
 
-fn start_with(config: Config, version: FeatureVersion) -> Cluster {
-    let mut cluster = Cluster::start_at_version(config, Machines::default().with::<Source>(), version);
+fn start_with(config: Config, upgrade: UpgradeStage) -> Cluster {
+    let mut cluster = Cluster::start_at(config, Machines::default().with::<Source>(), upgrade);
     for node in [A, B, C] {
         cluster.engine_mut(node).set_machine_versions([(Source::NAME.to_owned(), 1)].into());
     }
@@ -145,7 +145,7 @@ fn commands_see_the_events_of_an_answered_or_pipelined_input() {
 
 #[test]
 fn a_cache_node_sees_the_stream_that_an_answered_input_creates() {
-    let mut cluster = start_with(Config { cache_bytes: 4096, ..config() }, FeatureVersion::LATEST);
+    let mut cluster = start_with(Config { cache_bytes: 4096, ..config() }, UpgradeStage::Finalized);
     let cache = NodeId(4);
     cluster.restart(cache);
     call(&mut cluster, "0");
@@ -261,7 +261,7 @@ fn a_retry_gets_its_first_reply_whatever_has_become_of_the_stream() {
 
 #[test]
 fn a_full_node_keeps_all_events_and_refuses_only_new_inputs() {
-    let mut cluster = start_with(Config { memory_bytes_max: 64 << 10, ..config() }, FeatureVersion::LATEST);
+    let mut cluster = start_with(Config { memory_bytes_max: 64 << 10, ..config() }, UpgradeStage::Finalized);
     assert_eq!(call_once(&mut cluster, "90"), "done");
     cluster.run_for(5);
     assert!(call_once(&mut cluster, "1").contains("OOM"));
@@ -324,7 +324,7 @@ fn events_wait_for_a_write_in_flight_unless_it_is_of_a_consumer_group() {
 #[test]
 fn a_journal_record_that_fits_no_entry_does_not_block_the_instance() {
     let small = Config { key_bytes_max: 256, value_bytes_max: 1 << 10, ..config() };
-    let mut cluster = start_with(small, FeatureVersion::LATEST);
+    let mut cluster = start_with(small, UpgradeStage::Finalized);
     call(&mut cluster, "0");
     cluster.submit(Switch { stream: b"{k}:journal", length_max: 9 }.encode(KEY).command());
     for (count, is_whole) in [("50", false), ("1", true)] {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feature::UpgradeStage;
 use quorate_engine::ids::{EntryId, Slot};
 use quorate_engine::machine::application::{ApplicationId, Contents};
 use quorate_engine::machine::caller;
@@ -35,7 +35,7 @@ pub struct Parts {
     request: Vec<u8>,
     /// For `EXEC`: how each element of the reply is made.
     queued: Option<Arc<[QueuedReply]>>,
-    version: FeatureVersion,
+    upgrade: UpgradeStage,
     /// Whether the node has yet to learn the cluster's feature version.
     is_starting: bool,
     /// How long application ids are remembered, if not for the default time.
@@ -57,12 +57,12 @@ pub struct Part<'a> {
 impl Parts {
     /// Creates parts that may hold the commands of this feature version.
     #[must_use]
-    pub fn for_version(version: FeatureVersion) -> Self {
-        Self { version, ..Self::default() }
+    pub fn at(upgrade: UpgradeStage) -> Self {
+        Self { upgrade, ..Self::default() }
     }
 
-    pub fn set_version(&mut self, version: FeatureVersion, is_starting: bool) {
-        (self.version, self.is_starting) = (version, is_starting);
+    pub fn set_upgrade(&mut self, upgrade: UpgradeStage, is_starting: bool) {
+        (self.upgrade, self.is_starting) = (upgrade, is_starting);
     }
 
     pub fn set_id_retention(&mut self, retention: Duration) {
@@ -183,7 +183,7 @@ impl Parts {
     /// Puts the name of the client's user into the planned command, if that takes one.
     pub fn attribute_to_user(&mut self) {
         if let Some(bytes) =
-            self.user().and_then(|user| caller::attribute(&self.only_command()?, Some(user), self.version))
+            self.user().and_then(|user| caller::attribute(&self.only_command()?, Some(user), self.upgrade))
         {
             self.bytes.clone_from(&bytes);
             self.ends[0].1 = bytes.len();
@@ -193,7 +193,7 @@ impl Parts {
     /// Returns a request id as it is logged for the client's user.
     #[must_use]
     pub fn scope_id(&self, id: Vec<u8>) -> Vec<u8> {
-        Scope::encode(&id, self.user(), self.version).unwrap_or(id)
+        Scope::encode(&id, self.user(), self.upgrade).unwrap_or(id)
     }
 
     fn user(&self) -> Option<&str> {
@@ -256,7 +256,7 @@ impl Parts {
     /// Checks that every node understands a command.
     #[inline]
     pub(super) fn check_allowed(&self, command: &Command<'_>) -> Result<(), PlanError> {
-        if !command.needs_upgrade(self.version) {
+        if !command.needs_upgrade(self.upgrade) {
             Ok(())
         } else if self.is_starting {
             Err(PlanError::Starting)

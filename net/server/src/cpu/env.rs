@@ -124,7 +124,7 @@ impl Env {
     /// Prepares `parts` for planning a request.
     #[inline]
     pub(super) fn plan_context(&self, parts: &mut Parts) -> plan::Context {
-        parts.set_version(self.shared.feature_version(), self.own.is_none());
+        parts.set_upgrade(self.shared.upgrade_stage(), self.own.is_none());
         parts.set_id_retention(self.id_retention);
         plan::Context { map: self.facts.placement.slots(), wall_now_ns: self.wall_now_ns, random: self.random() }
     }

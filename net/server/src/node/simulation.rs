@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use quorate_engine::GroupState;
 use quorate_engine::config::Config as EngineConfig;
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feature::UpgradeStage;
 use quorate_engine::ids::CpuId;
 use quorate_engine::machine::custom::Machines;
 use quorate_engine::time::Instant;
@@ -183,7 +183,7 @@ impl Simulation {
             self.run_for(CENSUS_EVERY);
             let census = answers.map(|mut answer| answer.try_recv().expect("a CPU answers in its next turn"));
             let unready = census.iter().flat_map(|node| &node.groups).find(|group| !is_ready(group));
-            let is_upgraded = nodes.iter().all(|shared| shared.feature_version() == FeatureVersion::LATEST);
+            let is_upgraded = nodes.iter().all(|shared| shared.upgrade_stage() == UpgradeStage::Finalized);
             if unready.is_none() && is_upgraded && is_done(&census) {
                 return census;
             }

@@ -425,7 +425,7 @@ impl Session {
     /// Accepts or refuses each request, and updates the records of their groups. Installs the maps if it accepts any.
     async fn decide(&mut self, requests: &[Request]) -> Result<Done, Error> {
         let mut groups = self.lock_groups(requests).await?;
-        requests.iter().for_each(|request| self.installation.raise_version(request.guard.version()));
+        requests.iter().for_each(|request| self.installation.advance_upgrade(request.guard.upgrade()));
         self.installation.lock(&self.client).await?;
         let (mut answers, mut changed) = (Vec::with_capacity(requests.len()), FlatMap::new());
         let mut unrelated = Vec::new();

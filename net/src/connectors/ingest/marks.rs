@@ -240,9 +240,10 @@ mod tests {
 
     #[test]
     fn the_engine_knows_a_shared_mark_by_its_name() {
-        use quorate_engine::feature::FeatureVersion;
+        use quorate_engine::feature::UpgradeStage;
         use quorate_engine::machine::scope::Scope;
-        let is_scoped = |mark: Mark| Scope::encode(mark.id(7).as_bytes(), Some("ann"), FeatureVersion::V7).is_some();
+        let is_scoped =
+            |mark: Mark| Scope::encode(mark.id(7).as_bytes(), Some("ann"), UpgradeStage::Finalized).is_some();
         assert_eq!([Mark::new("abc", "runs"), Mark::shared("abc", "runs")].map(is_scoped), [true, false]);
     }
 }

@@ -7,7 +7,7 @@ use quorate::client::blocking::Client;
 use quorate::config::Config;
 use quorate::machine::{Call, Context, Machine, Machines, RestoreError};
 use quorate::node::{Birth, Node};
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feature::UpgradeStage;
 use quorate_engine::machine::application::{ApplicationId, Contents};
 use quorate_engine::machine::caller;
 use quorate_engine::machine::carried::Carried;
@@ -97,7 +97,7 @@ fn a_machine_sees_its_caller_whose_request_ids_are_its_own() {
         assert_eq!(bob.execute(&retry).unwrap().into_optional().unwrap().unwrap(), b"bob");
     }
 
-    let stated = caller::attribute(&call.encode().command(), Some("ann"), FeatureVersion::V6).unwrap();
+    let stated = caller::attribute(&call.encode().command(), Some("ann"), UpgradeStage::Pending).unwrap();
     for mut client in [log_in_natively(&cluster, 1, "bob"), Client::connect(cluster.client(1)).unwrap()] {
         assert_refused(&mut client, &Command::check(&stated).unwrap(), "NOPERM");
         assert_refused(&mut client, &Carried { fence: None, request: Some(retry.key) }.around(&stated), "NOPERM");
@@ -125,7 +125,7 @@ fn an_authenticated_party_responds_only_as_its_own_user() {
     let confirm =
         Command { flags: Flags(PendingVerb::Confirm as u8), value: &value, ..Command::new(Op::Pending, b"w") };
     let (stated, mut native) =
-        (caller::attribute(&confirm, Some("bob"), FeatureVersion::V6).unwrap(), log_in_natively(&cluster, 2, "ann"));
+        (caller::attribute(&confirm, Some("bob"), UpgradeStage::Pending).unwrap(), log_in_natively(&cluster, 2, "ann"));
     assert_refused(&mut native, &confirm, "NOPERM");
     assert_refused(&mut native, &Command::check(&stated).unwrap(), "NOPERM");
 
@@ -183,7 +183,7 @@ fn a_named_user_cancels_only_its_own_requests_and_delegated_ones() {
         assert!(ask(bob, line).is_error("NOPERM"), "{line}");
     }
     let cancel = Command { flags: Flags(PendingVerb::Cancel as u8), value: b"1", ..Command::new(Op::Pending, b"w") };
-    let stated = caller::attribute(&cancel, Some("ann"), FeatureVersion::V7).unwrap();
+    let stated = caller::attribute(&cancel, Some("ann"), UpgradeStage::Finalized).unwrap();
     let mut native = log_in_natively(&cluster, 1, "bob");
     assert_refused(&mut native, &cancel, "NOPERM");
     assert_refused(&mut native, &Command::check(&stated).unwrap(), "NOPERM");
@@ -222,7 +222,7 @@ fn request_ids_and_sources_belong_to_their_user_on_every_protocol() {
             let mut native = user.map_or_else(connect, |user| log_in_natively(&cluster, node, user));
             native.execute(&by_id).unwrap();
             native.execute(&by_number).unwrap();
-            let stated = caller::attribute(&by_id, Some("ann"), FeatureVersion::V7).unwrap();
+            let stated = caller::attribute(&by_id, Some("ann"), UpgradeStage::Finalized).unwrap();
             assert_refused(&mut native, &Command::check(&stated).unwrap(), "NOPERM");
         }
     }

@@ -5,7 +5,6 @@
 
 use core::time::Duration;
 
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, LogIndex, Slot};
 use crate::base::time::{Instant, LogTime, earlier, nanos};
 use crate::config::{GroupConfig, Settings};
@@ -40,7 +39,6 @@ pub(in crate::group) struct Appender<'a> {
     pub(in crate::group) queue: &'a LazyBox<Queue>,
     pub(super) held_up: &'a Option<Box<HeldUp>>,
     pub(in crate::group) links: &'a Links,
-    pub(in crate::group) feature_version: FeatureVersion,
     /// Whether the host submits chores.
     pub(in crate::group) runs_chores: bool,
     pub(super) wall_clock: &'a Option<WallClock>,

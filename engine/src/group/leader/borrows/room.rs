@@ -4,7 +4,6 @@
 //! For each write that is appended and not applied yet the most that it can take is reserved, so what the groups led
 //! here hold stays below the [limits on memory](crate::group::memory) whatever comes together.
 
-use crate::base::feature::FeatureVersion;
 use crate::config::{GroupConfig, LARGE_KEPT_BYTES, Settings};
 use crate::group::Shared;
 use crate::group::leader::admission::{LARGE_COMMAND_BYTES_MAX, is_versioned_write, may_be_large};
@@ -130,8 +129,7 @@ impl Room<'_> {
     #[cold]
     pub(in crate::group) fn check_memory(self, growth: usize, is_draining: bool) -> Result<(), Refusal> {
         let used = self.used_bytes();
-        let limit =
-            if is_draining { self.shared.draining_limit(self.replication.peers()) } else { self.memory_limit() };
+        let limit = if is_draining { self.shared.draining_limit() } else { self.memory_limit() };
         if used + growth <= limit {
             return Ok(());
         }
@@ -180,11 +178,6 @@ impl Room<'_> {
     #[inline(always)]
     pub(in crate::group) fn settings(&self) -> &Settings {
         &self.shared.settings
-    }
-
-    #[inline(always)]
-    pub(in crate::group) fn feature_version(&self) -> FeatureVersion {
-        self.shared.feature_version
     }
 
     #[inline(always)]

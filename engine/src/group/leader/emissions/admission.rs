@@ -88,7 +88,7 @@ impl Emissions {
         streams: &[OutputStream],
     ) -> Result<Option<LogIndex>, Obstacle> {
         let (slot, applied) = (callee.slot, room.replica.applied.index);
-        let scope = scope_of(&room.replica.state, room.settings(), room.feature_version());
+        let scope = scope_of(&room.replica.state, room.settings());
         let checked = streams.iter().try_for_each(|stream| match &stream.key {
             stream if slot_of(stream) != slot => Err(Obstacle::OtherSlot(stream.clone())),
             stream if room.is_read_through(stream) => Err(Obstacle::ReadThrough(stream.clone())),
@@ -114,5 +114,5 @@ pub(in crate::group) fn check_deletion(room: &Room<'_>, slot: Slot, command: &Co
     if !is_delete(command) {
         return Ok(());
     }
-    scope_of(&room.replica.state, room.settings(), room.feature_version()).check_pending(slot, command.routing_key())
+    scope_of(&room.replica.state, room.settings()).check_pending(slot, command.routing_key())
 }

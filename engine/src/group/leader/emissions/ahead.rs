@@ -102,10 +102,7 @@ impl Emissions {
             return None;
         }
         let is_contested = |stream: &[u8]| self.rivals.contest_stream(stream);
-        read.extend(
-            state.keys(),
-            scope_of(state, log.settings, log.feature_version).foresee(slot, read.key(), is_contested)?,
-        )
+        read.extend(state.keys(), scope_of(state, log.settings).foresee(slot, read.key(), is_contested)?)
     }
 }
 

@@ -296,7 +296,7 @@ impl Replicator<'_> {
 
     /// Sends the next chunk, or its first piece.
     fn send_chunk(&mut self, net: &mut impl Network, now: Instant, position: usize, peer: usize, to: ReplicaId) {
-        let (chunk_bytes, version) = (net.settings().chunk_bytes, net.feature_version());
+        let chunk_bytes = net.settings().chunk_bytes;
         let (message_epoch, applied, time) = (self.epoch(), self.replica.applied, self.replica.time);
         let peer = &mut self.own.peers[peer];
         let owes_since = peer.owes_since();

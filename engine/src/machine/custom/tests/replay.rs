@@ -4,7 +4,7 @@ use core::ops::RangeInclusive;
 use core::time::Duration;
 
 use super::{KEY, Replica, SECOND_NS};
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::slots::slot_of;
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::caller;
@@ -133,7 +133,7 @@ fn a_replay_sees_the_same_times_callers_timers_lease_ends_versions_and_faults() 
     let (mut original, dump) = journalled();
     let mut replica = original.copy(&machines::<0>());
     let signed =
-        caller::attribute(&Call::new(KEY, "text", b"signed").encode().command(), Some("ann"), FeatureVersion::LATEST)
+        caller::attribute(&Call::new(KEY, "text", b"signed").encode().command(), Some("ann"), UpgradeStage::Finalized)
             .unwrap();
     replica.apply(&Command { time: 1, ..Command::decode(&signed).unwrap() });
     let number = SECOND_NS.cast_signed();

@@ -16,7 +16,7 @@ use super::{
     Abort, CLAIM, Calls, Client, Evaluator, Invocation, NOT_ALLOWED, Report, Slice, Suspended, encode_effects,
     fixes_slot, has_script, is, is_listing, is_publish, is_script,
 };
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::ids::{EntryId, Slot};
 use crate::base::planted::{self, collections as bugs};
 use crate::base::scheduler::{Budget, steps_of};
@@ -82,7 +82,7 @@ pub(crate) struct Scope<'a> {
     pub(crate) id: EntryId,
     pub(crate) time: LogTime,
     pub(crate) wall_clock_ns: i64,
-    pub(crate) version: FeatureVersion,
+    pub(crate) upgrade: UpgradeStage,
     pub(crate) limits: Limits,
     pub(crate) evaluator: Option<&'a dyn Evaluator>,
     /// Returns why the leader would refuse a write.
@@ -672,9 +672,9 @@ impl Evaluation<'_> {
 
     /// Returns why a lease, or the request's fencing token, refuses a write.
     fn fenced(&self, write: &Command<'_>) -> Option<String> {
-        let Scope { state, version, .. } = *self.scope;
+        let Scope { state, upgrade, .. } = *self.scope;
         let needs_no_token =
-            || self.fence.is_none() && version >= FeatureVersion::V7 && state.consumes_output(self.at.slot, write);
+            || self.fence.is_none() && upgrade == UpgradeStage::Finalized && state.consumes_output(self.at.slot, write);
         state.check_fence(self.at, self.fence, write).err().filter(|_| !needs_no_token())
     }
 

@@ -1,7 +1,7 @@
 use core::time::Duration;
 
 use super::*;
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex};
 use crate::base::slots::{SlotMap, SlotRange, slot_of};
 use crate::machine::answer::{Answer, AnswerSink};
@@ -123,6 +123,6 @@ fn a_position_needs_all_its_bytes() {
 fn a_call_keeps_its_position_when_a_node_adds_the_user() {
     let call = Call::new(b"k", "book", b"").encode();
     let sent = encode_envelope(Carried::default(), Some(position(2, 1)), call.as_bytes());
-    let logged = caller::attribute(&Command::check(&sent).unwrap(), Some("ann"), FeatureVersion::LATEST).unwrap();
+    let logged = caller::attribute(&Command::check(&sent).unwrap(), Some("ann"), UpgradeStage::Finalized).unwrap();
     assert_eq!(Position::of(&Command::check(&logged).unwrap()), Some(position(2, 1)));
 }

@@ -16,18 +16,18 @@ use crate::machine::state::State;
 const ALL: SlotRange = SlotRange { first: Slot(0), last: Slot(16_383) };
 
 /// Whose node has received a command, and which feature version that node knew.
-type Sender = (Option<&'static str>, FeatureVersion);
+type Sender = (Option<&'static str>, UpgradeStage);
 
-const ANN: Sender = (Some("ann"), FeatureVersion::V7);
-const BOB: Sender = (Some("bob"), FeatureVersion::V7);
-const DEFAULT: Sender = (None, FeatureVersion::V7);
-const ANN_BEFORE: Sender = (Some("ann"), FeatureVersion::V6);
+const ANN: Sender = (Some("ann"), UpgradeStage::Finalized);
+const BOB: Sender = (Some("bob"), UpgradeStage::Finalized);
+const DEFAULT: Sender = (None, UpgradeStage::Finalized);
+const ANN_BEFORE: Sender = (Some("ann"), UpgradeStage::Pending);
 
 /// Returns a number or a word, or `-` and the code of an error.
-fn run(state: &mut State, (user, version): Sender, command: &Command<'_>) -> String {
-    let logged = attribute(command, user, version);
+fn run(state: &mut State, (user, upgrade): Sender, command: &Command<'_>) -> String {
+    let logged = attribute(command, user, upgrade);
     let command = logged.as_deref().map_or(*command, |bytes| Command::check(bytes).unwrap());
-    assert!(!command.needs_upgrade(version));
+    assert!(!command.needs_upgrade(upgrade));
     let (id, mut answer) = (EntryId { epoch: Epoch(1), index: LogIndex(1) }, Vec::new());
     state.apply(id, slot_of(command.routing_key()), LogTime(0), &command, &mut AnswerSink::into(&mut answer));
     let (answer, _) = Answer::read(&answer).unwrap();
@@ -87,7 +87,7 @@ fn a_write_takes_effect_once_whichever_attempt_lacks_its_scope() {
 #[test]
 fn the_ids_of_lanes_and_shared_sources_get_no_scope() {
     for id in [&lane::encode(b"a", 1, LogTime(1))[..], b"ingest:ingest-ba7816bf8f01cfea.runs#1"] {
-        assert_eq!(Scope::encode(id, Some("ann"), FeatureVersion::V7), None);
+        assert_eq!(Scope::encode(id, Some("ann"), UpgradeStage::Finalized), None);
     }
 }
 

@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use super::control::ControlMessage;
 use super::thread::{Sent, Turn};
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::base::slots::SlotMap;
 use crate::base::time::Instant;
@@ -134,7 +134,7 @@ impl DataThread {
         let groups = groups.map(|group| GroupConfig::undecided(group, self.slots.slots_of(group))).collect();
         let mut engine = Engine::new(config.build().expect("valid settings"), me, groups);
         engine.set_containing(false);
-        engine.advance_feature_version(FeatureVersion::LATEST);
+        engine.advance_upgrade(UpgradeStage::Finalized);
         self.engine = Some((me, engine));
         let peers = (1..=self.node_count).map(NodeId).filter(|peer| *peer != self.node);
         peers.for_each(|peer| turn.send(Sent::Data(peer, DataMessage::Connected(me))));

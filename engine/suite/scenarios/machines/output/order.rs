@@ -242,12 +242,12 @@ fn the_reader_of_an_embedded_cluster_does_not_find_that_stream_missing() {
 
 #[test]
 fn a_consumer_group_behind_a_grant_needs_no_token_from_feature_version_7() {
-    for (version, expected) in [(FeatureVersion::V6, "LEASEREQUIRED"), (FeatureVersion::V7, "OK")] {
-        let mut cluster = start_with(config(), version);
+    for (upgrade, expected) in [(UpgradeStage::Pending, "LEASEREQUIRED"), (UpgradeStage::Finalized, "OK")] {
+        let mut cluster = start_with(config(), upgrade);
         call(&mut cluster, "1");
         cluster.submit(grant(b"k", b"handler", 60_000));
         let answer = run(&mut cluster, "xgroup|create {k}:out g 0");
-        assert!(answer.starts_with(expected), "version {version}: {answer}");
+        assert!(answer.starts_with(expected), "{upgrade:?}: {answer}");
         cluster.run_for(5);
         cluster.check();
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_engine::control::operation::Operation;
 use quorate_engine::control::passwords::Change;
 use quorate_engine::control::users::{self, Rules, USERS_MAX, UserError};
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feature::UpgradeStage;
 use quorate_resp::Args;
 use quorate_resp::plan::PlanError;
 use quorate_resp::render::Shape;
@@ -68,7 +68,7 @@ fn configure_password(cx: &mut Context<'_>, args: Args<'_>) -> Served {
 /// Connections that have logged in keep their rights.
 fn set_password(cx: &mut Context<'_>, password: Option<Password>) -> Served {
     cx.env().check_started()?;
-    if cx.env().shared.feature_version() < FeatureVersion::V7 {
+    if cx.env().shared.upgrade_stage() == UpgradeStage::Pending {
         return Err(PlanError::NeedsUpgrade.into());
     }
     submit(cx, Shape::Done, [Ok(Change::Set(password.map(digest)).operation())])

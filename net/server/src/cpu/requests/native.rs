@@ -265,10 +265,10 @@ fn serve_client(
     (origin, user): (Origin, Option<&User>),
     (group, unwrapped): (GroupId, &Unwrapped<'_>),
 ) {
-    let (request, version) = (unwrapped.request, front.env.shared.feature_version());
+    let (request, upgrade) = (unwrapped.request, front.env.shared.upgrade_stage());
     let failed = if let Some(known) = leaders::known_version(&request.command) {
         return front.deliver(origin, &Response::of_node(&cluster::leader_map(front.view(shard), known)));
-    } else if request.command.needs_upgrade(version) {
+    } else if request.command.needs_upgrade(upgrade) {
         match front.env.check_started() {
             Ok(()) => Failed::refused(Code::NotBuilt, PlanError::NeedsUpgrade.to_string()),
             Err(starting) => Failed::refused(Code::Unavailable, starting.to_string()),
@@ -280,7 +280,7 @@ fn serve_client(
         Failed::refused(Code::NotLeader, "NOTLEADER there is no such group; refresh the slot map")
     } else if caller::is_stated(&request.command) {
         Failed::refused(Code::NotBuilt, "NOPERM a request cannot state its user; log in as that user")
-    } else if let Some(encoded) = caller::attribute(&request.command, user.map(User::name), version) {
+    } else if let Some(encoded) = caller::attribute(&request.command, user.map(User::name), upgrade) {
         let command = Command::decode(&encoded).expect("encoded just now");
         let request = Request { head: request.head, command, encoded: &encoded };
         return serve(shard, front, origin, (About { group, epoch: Epoch(0) }, &Unwrapped::of(&request)));

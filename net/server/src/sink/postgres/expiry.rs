@@ -3,7 +3,7 @@
 //! A database without the record has it off, as earlier releases had by default. It is turned on with the first read-through
 //! pattern that a database ever gets.
 
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feature::UpgradeStage;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
@@ -27,11 +27,11 @@ pub(super) async fn install(
     client: &Client,
     found: &Relations,
     configured: Option<bool>,
-    version: FeatureVersion,
+    upgrade: UpgradeStage,
 ) -> Result<bool, Error> {
     let recorded = read(client, found).await?;
     // The nodes of earlier releases would load the expired rows.
-    let is_new = !found.has("read_through") && version >= FeatureVersion::V7;
+    let is_new = !found.has("read_through") && upgrade == UpgradeStage::Finalized;
     let expires_rows = configured.unwrap_or(recorded || is_new);
     if expires_rows != recorded {
         if !found.has("settings") {

@@ -4,7 +4,7 @@
 //! transaction compares the catalogue after its writes, when it holds the locks that keep `ALTER TABLE` out. If a column or a
 //! trigger has changed, it is rolled back, and the next attempt installs them again.
 
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feature::UpgradeStage;
 use quorate_engine::sink::Rewrite;
 use tokio_postgres::Client;
 use tokio_postgres::types::Type;
@@ -36,7 +36,7 @@ pub(super) struct Installation {
     catalogue: Option<Catalogue>,
     is_committed: bool,
     others: OtherMaps,
-    version: FeatureVersion,
+    upgrade: UpgradeStage,
     /// The places of the maps that a full copy need not fill.
     filled: String,
 }
@@ -55,7 +55,7 @@ impl Installation {
             catalogue: None,
             is_committed: false,
             others: OtherMaps::Replace,
-            version: FeatureVersion::default(),
+            upgrade: UpgradeStage::Pending,
             filled: String::new(),
         }
     }
@@ -69,9 +69,9 @@ impl Installation {
     }
 
     /// Has the triggers installed again if the cluster's feature version has risen.
-    pub(super) fn raise_version(&mut self, version: FeatureVersion) {
-        if version > self.version {
-            (self.version, self.is_committed, self.catalogue) = (version, false, None);
+    pub(super) fn advance_upgrade(&mut self, upgrade: UpgradeStage) {
+        if upgrade > self.upgrade {
+            (self.upgrade, self.is_committed, self.catalogue) = (upgrade, false, None);
         }
     }
 
@@ -87,7 +87,7 @@ impl Installation {
     pub(super) async fn install(&mut self, client: &Client, read_through: &mut ReadThrough) -> Result<(), Error> {
         if !self.is_committed {
             let columns = self.read_catalogue(client).await?.columns;
-            schema::install(client, &self.configured, (self.others, self.version), read_through).await?;
+            schema::install(client, &self.configured, (self.others, self.upgrade), read_through).await?;
             for (map, configured) in self.maps.iter_mut().zip(&self.configured) {
                 *map = tables::resolve(client, configured).await?;
             }

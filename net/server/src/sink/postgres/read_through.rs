@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feature::UpgradeStage;
 use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::GroupId;
 use quorate_engine::machine::stored::{Stored, StoredValue};
@@ -125,10 +125,10 @@ impl ReadThrough {
         &mut self,
         client: &Client,
         found: &Relations,
-        version: FeatureVersion,
+        upgrade: UpgradeStage,
     ) -> Result<(), Error> {
         if !self.patterns.is_empty() {
-            self.expires_rows = expiry::install(client, found, self.configured_expiry, version).await?;
+            self.expires_rows = expiry::install(client, found, self.configured_expiry, upgrade).await?;
         }
         Ok(())
     }

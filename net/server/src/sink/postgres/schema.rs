@@ -3,7 +3,7 @@
 //! `IF NOT EXISTS` takes locks and checks privileges even when the object exists. The catalogue is read first, so a
 //! reconnect runs no DDL.
 
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feature::UpgradeStage;
 use tokio_postgres::Client;
 
 use crate::config::table_map::TableMap;
@@ -128,11 +128,11 @@ pub(super) async fn prepare_claims(client: &Client, read_through: &ReadThrough) 
 pub(super) async fn install(
     client: &Client,
     maps: &[TableMap],
-    (others, version): (tables::OtherMaps, FeatureVersion),
+    (others, upgrade): (tables::OtherMaps, UpgradeStage),
     read_through: &mut ReadThrough,
 ) -> Result<(), Error> {
     let found = check(client, read_through).await?;
-    read_through.install_expiry(client, &found, version).await?;
+    read_through.install_expiry(client, &found, upgrade).await?;
     let patterns = format!("{}; {FUNCTIONS}", patterns_table());
     let objects = [("read_through", patterns.as_str()), ("write_sets", write_sets::CREATE)];
     for (_, create) in objects.iter().filter(|(name, _)| read_through.regex().is_some() && !found.has(name)) {
@@ -143,7 +143,7 @@ pub(super) async fn install(
     }
     let owned = OwnedTables::install(client, maps, read_through).await?;
     let unowned = maps.iter().map(|map| owned.lacks(map, read_through));
-    let forms: Vec<Form> = unowned.map(|unowned| Form { unowned, version }).collect();
+    let forms: Vec<Form> = unowned.map(|unowned| Form { unowned, upgrade }).collect();
     tables::set_up(client, maps, &forms, others).await?;
     if found.has("filled_maps") {
         client.batch_execute("DELETE FROM quorate.filled_maps WHERE map NOT IN (SELECT map FROM quorate.maps)").await?;

@@ -6,7 +6,7 @@
 //! The old row of `quorate.keys` tells which columns have changed. Only those are written if the setting `quorate.filled` lists the
 //! place of the map, or is `all`. Otherwise every column is: for a new map, for `SINK OVERWRITE`, and for the nodes of earlier releases.
 
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feature::UpgradeStage;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
@@ -84,7 +84,7 @@ pub(super) enum OtherMaps {
 pub(super) struct Form {
     pub(super) unowned: Option<Unowned>,
     /// A node replaces a function that differs from its own, so all releases of a cluster must build the same.
-    pub(super) version: FeatureVersion,
+    pub(super) upgrade: UpgradeStage,
 }
 
 /// Installs the triggers, each map in its form. Runs no DDL if they are current.
@@ -211,7 +211,7 @@ fn put_body(map: &TableMap, columns: &[Column], place: usize, form: &Form) -> St
         format!(" WHEN coalesce(came.fields ? {}, true) THEN {}", literal(&column.name), literal(GENERATED))
     });
     let unstorable = format!("{unstorable}{}", generated.collect::<String>());
-    let (put, put_changed) = (put(map, columns, "came"), put_changed(map, columns, form.version));
+    let (put, put_changed) = (put(map, columns, "came"), put_changed(map, columns, form.upgrade));
     let (table, key, pattern) = (table(map), row(map, "came", std::iter::empty()), pattern(map));
     // Numbers in new keys must survive a round trip. Other types have spellings that are as usual as the printed one.
     let is_respelled = key_parts(map, "came").map(|(name, part)| {
@@ -241,7 +241,7 @@ fn put_body(map: &TableMap, columns: &[Column], place: usize, form: &Form) -> St
 }
 
 /// Returns the loop that runs one upsert for each set of changed columns. Naming another would fire its `UPDATE OF` triggers.
-fn put_changed(map: &TableMap, columns: &[Column], version: FeatureVersion) -> String {
+fn put_changed(map: &TableMap, columns: &[Column], upgrade: UpgradeStage) -> String {
     let assignments = columns.iter().filter(|column| !column.is_generated).map(|column| {
         let cell = |row: &str| format!("({row}.fields->>{}, {row}.value, {row}.bytes)", literal(&column.name));
         format!(
@@ -267,7 +267,7 @@ fn put_changed(map: &TableMap, columns: &[Column], version: FeatureVersion) -> S
         )
     };
     let mut statement = execute("came WHERE key = ANY($1)");
-    if columns.len() > 1 && version >= FeatureVersion::V7 {
+    if columns.len() > 1 && upgrade == UpgradeStage::Finalized {
         statement = format!(
             r#"BEGIN {statement}; EXCEPTION WHEN data_exception OR check_violation OR not_null_violation THEN
                 {}, "same columns".assignments; END"#,

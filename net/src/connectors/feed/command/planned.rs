@@ -5,7 +5,7 @@ use std::fmt;
 use quorate_client::clock;
 use quorate_client::wire::Level;
 use quorate_engine::Level as PlanLevel;
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feature::UpgradeStage;
 use quorate_engine::ids::{EntryId, Slot};
 use quorate_engine::machine::application::ApplicationId;
 use quorate_engine::machine::carried::Carried;
@@ -70,7 +70,7 @@ impl Words {
         // Only scans consult the map and the random number. A cluster that lacks a command says so itself.
         let map = SlotMap::new(1).expect("one partition is in range");
         let context = Context { map, wall_now_ns: clock::wall_clock_ns(), random: 0 };
-        let mut parts = Parts::for_version(FeatureVersion::LATEST);
+        let mut parts = Parts::at(UpgradeStage::Finalized);
         let Plan::Parts { level, .. } = self.with_args(|args| spec.plan(args, &context, &mut parts))? else {
             return Err(PlanProblem::NotAWrite);
         };

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use fastrand::Rng;
 
 use super::book::{Book, Order, Totals, stream_of};
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::ids::EntryId;
 use crate::machine::answer::Answer;
 use crate::machine::application::{ApplicationId, Contents};
@@ -117,7 +117,7 @@ impl Bettor {
             Step::Order { user, .. } => {
                 let sent = order(tenure, Proof::Current, &request_id(&book, &format!("order{}", self.round)));
                 let sent = Command::decode(&sent).expect("encoded just now");
-                attribute(&sent, user, FeatureVersion::LATEST).expect("its id gets a scope")
+                attribute(&sent, user, UpgradeStage::Finalized).expect("its id gets a scope")
             }
             Step::StrayOrder => order(tenure, Proof::Absent, &id),
             Step::Watch(of) => watches::request([of.key(tenure).as_bytes()]).as_bytes().to_vec(),

@@ -15,7 +15,7 @@ use super::deadlines::Deadlines;
 use super::loader::{self, Loader};
 use super::replayer::Replayer;
 use super::session::{LeaseRequest, Session};
-use crate::base::feature::FeatureVersion;
+use crate::base::feature::UpgradeStage;
 use crate::base::ids::EntryId;
 use crate::machine::answer::Answer;
 use crate::machine::caller::attribute;
@@ -191,7 +191,7 @@ impl Trader {
         let call = Call::new(self.key.as_bytes(), Book::NAME, &input).with_id(id.as_bytes(), Duration::from_secs(3600));
         let command = call.expect("the id is short").command(&mut buffer);
         command.encode_into(&mut bytes);
-        let version = if self.has_upgrade { FeatureVersion::V6 } else { FeatureVersion::LATEST };
+        let version = if self.has_upgrade { UpgradeStage::Pending } else { UpgradeStage::Finalized };
         attribute(&command, user, version).unwrap_or(bytes)
     }
 }

@@ -2,7 +2,7 @@
 
 use quorate_engine::config::Config;
 use quorate_engine::engine::Engine;
-use quorate_engine::feature::FeatureVersion;
+use quorate_engine::feature::UpgradeStage;
 use quorate_engine::ids::{Incarnation, NodeId, ReplicaId};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::scheduler::Budget;
@@ -94,7 +94,7 @@ impl Client {
             resp.format().encoder(&mut self.output).error(&text);
             return Ok(());
         }
-        let (map, mut parts) = (SlotMap::new(1).unwrap(), Parts::for_version(FeatureVersion::LATEST));
+        let (map, mut parts) = (SlotMap::new(1).unwrap(), Parts::at(UpgradeStage::Finalized));
         let plan = row.plan(args, &Context { map, wall_now_ns: 0, random: 0 }, &mut parts).unwrap();
         if matches!(plan, Plan::Elsewhere) {
             return resp.before_serving(row, args, Messaging::Ready);

@@ -458,7 +458,7 @@ impl TransactionState {
 
 #[cfg(test)]
 mod tests {
-    use quorate_engine::feature::FeatureVersion;
+    use quorate_engine::feature::UpgradeStage;
     use quorate_engine::machine::command::Command;
     use quorate_engine::slots::SlotMap;
     use quorate_resp::{Limits, Parsed, Parser, Trust};
@@ -470,7 +470,7 @@ mod tests {
 
     /// Queues commands, and handles `EXEC` at each of the times. Returns the command that the last attempt has planned.
     fn exec(times_ns: &[u64], steps: usize) -> Vec<u8> {
-        let (mut state, mut parts) = (TransactionState::default(), Parts::for_version(FeatureVersion::LATEST));
+        let (mut state, mut parts) = (TransactionState::default(), Parts::at(UpgradeStage::Finalized));
         let mut handle = |line: &str, wall_now_ns| {
             let mut parser = Parser::new(Limits::default());
             assert!(matches!(parser.parse(line.as_bytes(), Trust::Authenticated), Parsed::Complete { .. }));
