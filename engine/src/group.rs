@@ -1,8 +1,7 @@
 //! One group on one node: a replica, its role in the group's epoch, and the requests that wait for it.
 //!
-//! This file dispatches to the roles: `leader`, `candidate` and `follower`. A leader handles client requests in
-//! `requests` and `admission`, replicates in `sending`, and talks to the core in `change`. `divergence` repairs corrupt
-//! replicas, and `panics` takes out those whose code has panicked.
+//! This file dispatches to the roles: `leader`, `candidate` and `follower`. `divergence` repairs corrupt replicas,
+//! and `panics` takes out those whose code has panicked.
 
 mod applying;
 pub mod cache;
@@ -349,7 +348,7 @@ impl Group {
         set: &crate::machine::command::Command<'_>,
     ) -> Option<()> {
         self.refuse_if_stuck().ok()?;
-        self.leading()?.try_append_set(shared, now, request, set).map(drop)
+        self.leading()?.try_append_set(shared, now, request, set)
     }
 
     pub(crate) fn on_peer_connected(&mut self, shared: &mut Shared, now: Instant, peer: ReplicaId) {

@@ -7,7 +7,7 @@ use super::NewEntry;
 use super::admission::broken_limit;
 use super::borrows::Parts;
 use super::emissions::check_deletion;
-use crate::base::ids::{EntryId, LogIndex, Slot};
+use crate::base::ids::{LogIndex, Slot};
 use crate::base::time::Instant;
 use crate::group::output::{Refusal, Token};
 use crate::group::takeover::cutover::check_closing;
@@ -98,12 +98,12 @@ impl Leading<'_> {
         now: Instant,
         (token, slot): (Token, Slot),
         set: &Command<'_>,
-    ) -> Option<EntryId> {
+    ) -> Option<()> {
         debug_assert!(set.is_plain_set());
         self.check_acceptable(shared, slot, set).ok().filter(|()| self.may_append_at_once(shared, now, slot, set))?;
         let growth = self.room(shared).check(set).ok()?;
         let body = &[&set.head(), set.key, set.value];
-        self.append_write(shared, now, token, Level::Commit, &NewEntry::command(slot, body, growth)).ok()
+        self.append_write(shared, now, token, Level::Commit, &NewEntry::command(slot, body, growth)).ok().map(drop)
     }
 
     #[inline(always)]

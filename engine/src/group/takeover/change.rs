@@ -89,7 +89,6 @@ impl Leading<'_> {
         let Some((config, view)) = self.leader.replication.enter_change() else { return };
         let (group, epoch) = (config.group, config.epoch);
         *self.config = config;
-
         if planted::is(coherence::COHERENT_STAYS) {
             self.leader.coherence.claim(view);
         }

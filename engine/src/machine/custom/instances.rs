@@ -177,6 +177,7 @@ impl Instances {
     }
 
     /// Iterates over the requests to freeze the instances that have a fault here.
+    #[cfg(test)]
     pub(crate) fn faults(&self) -> impl Iterator<Item = Chore> {
         self.with_standing(Standing::Faulty).map(|(slot, key, instance)| {
             let reason = instance.problem().unwrap_or_default();

@@ -2,7 +2,9 @@
 
 use core::time::Duration;
 
-use super::decision::{Body, Completion};
+use super::decision::{Body, Completion, Decision};
+use super::reads::{EvaluatedRead, ReadFacts};
+use super::writes::WriteFacts;
 use super::*;
 use crate::base::ids::{EntryId, Epoch, GroupId, Incarnation, NodeId, Slot};
 use crate::base::slots::SlotRange;
