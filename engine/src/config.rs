@@ -348,7 +348,7 @@ pub struct GroupConfig {
 pub struct Member {
     /// Which node.
     pub node: NodeId,
-    /// Its incarnation. `None` in a static configuration, which takes the first one seen at bootstrap.
+    /// Its incarnation. `None` only in what a [`Placement`] computes, which no engine runs.
     pub incarnation: Option<Incarnation>,
 }
 
@@ -390,12 +390,6 @@ impl GroupConfig {
     #[must_use]
     pub fn counts(&self, replica: ReplicaId) -> bool {
         self.members.contains(&Member::from(replica))
-    }
-
-    /// Whether the core has assigned every member's incarnation.
-    #[must_use]
-    pub fn is_assigned(&self) -> bool {
-        self.members.iter().all(|member| member.incarnation.is_some())
     }
 
     /// Returns the leader's replica id, if its incarnation is assigned.

@@ -169,20 +169,25 @@ impl Engine {
     /// Cost: touches all the memory of the log, so that nothing is faulted in later.
     ///
     /// # Panics
-    /// If a group is listed twice.
+    /// If a group is listed twice, or has a member without an incarnation.
     #[must_use]
     pub fn new(settings: Settings, me: ReplicaId, groups: Vec<GroupConfig>) -> Self {
         let shared = shared_by(&groups, settings, me);
         let mut positions = Positions::new(shared.successors_from);
-        for (position, &GroupConfig { group, .. }) in groups.iter().enumerate() {
+        for (position, config) in groups.iter().enumerate() {
+            let group = config.group;
             assert!(positions.get(group).is_none(), "{group:?} is listed twice");
+            assert!(
+                config.members.iter().all(|member| member.incarnation.is_some()),
+                "{group:?} has a member without an incarnation; use `GroupConfig::with_incarnation` or `GroupConfig::undecided`"
+            );
             positions.insert(group, position);
         }
         let has_core = groups.iter().all(|group| group.members.is_empty());
         let first: Vec<GroupConfig> = groups.iter().filter(|group| group.leader_replica().is_some()).cloned().collect();
         let groups = groups.into_iter().enumerate();
         let groups: Vec<Group> =
-            groups.map(|(position, group)| Group::new(group, position, me.node, &shared.settings)).collect();
+            groups.map(|(position, group)| Group::new(group, position, &shared.settings)).collect();
         let cache = Cache::new(&shared.settings);
         let mut engine = Self {
             shared,

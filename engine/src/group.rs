@@ -255,14 +255,8 @@ enum Role {
 }
 
 impl Group {
-    pub(crate) fn new(config: GroupConfig, position: usize, me: NodeId, settings: &Settings) -> Self {
+    pub(crate) fn new(config: GroupConfig, position: usize, settings: &Settings) -> Self {
         let owner = u32::try_from(position).expect("far fewer groups than 2^32");
-        // With a core, a configuration update appoints the leader.
-        let role = if config.leader == me && !config.is_assigned() {
-            Role::Leader(Box::new(Leader::new(&config, me)))
-        } else {
-            Role::Follower(Box::default())
-        };
         let replica = Replica::new(owner, config.slots, settings.machines());
         Self {
             config,
@@ -282,7 +276,8 @@ impl Group {
             snapshot_count: 0,
             epoch_at_start: None,
             panics: panics::Panics::default(),
-            role,
+            // A configuration update appoints the leader.
+            role: Role::Follower(Box::default()),
             tenure: Tenure::Never,
             diverged: None,
             repaired: LogIndex(0),
@@ -426,8 +421,6 @@ impl Group {
                 self.handle_coherent(shared, now, (from, epoch), *notice);
                 Ok(())
             }
-            // Without a core there is no takeover: only a peer with another configuration sends these.
-            _ if !self.config.is_assigned() => Ok(()),
             Message::Seal => {
                 self.handle_seal(shared, now, from, epoch);
                 Ok(())
@@ -543,13 +536,6 @@ impl Group {
             let pending = update.pending.as_ref().is_some_and(|change| change.config.counts(replica));
             pending || update.active.counts(replica) || update.learners.contains(&replica)
         })
-    }
-
-    /// Whether a consistent core decides who holds the group. Usually answered without reading the members.
-    /// An undecided configuration has no members, so it counts as assigned.
-    #[inline]
-    fn has_core(&self) -> bool {
-        self.update.get().is_some() || self.config.is_assigned()
     }
 
     /// Whether this replica has promised `epoch` to `from`, and does not lead itself.
@@ -681,7 +667,7 @@ impl Group {
 
     /// Whether `me` is an active member whose state is not known to be wrong.
     pub(crate) fn is_sound_member(&self, me: ReplicaId) -> bool {
-        self.diverged.is_none() && self.update.get().map_or_else(|| !self.has_core(), |update| update.active.counts(me))
+        self.diverged.is_none() && self.update.get().is_some_and(|update| update.active.counts(me))
     }
 
     pub(crate) fn is_corrupt(&self) -> bool {

@@ -156,7 +156,7 @@ impl Engine {
         };
         let position = self.retired.extract_if(is_spare).next().map_or(self.groups.len(), |(_, spare)| spare.position);
         let config = GroupConfig::undecided(id, slots);
-        let group = Group::new(config, position, self.shared.me.node, &self.shared.settings);
+        let group = Group::new(config, position, &self.shared.settings);
         match self.groups.get_mut(position) {
             Some(spare) => core::mem::replace(spare, group).forget_log(&mut self.shared),
             None => self.groups.push(group),

@@ -114,8 +114,7 @@ impl Group {
 
     /// See [`Engine::hears`](crate::engine::Engine::hears).
     pub(crate) fn hears(&self, shared: &Shared) -> bool {
-        let may_be_learner =
-            self.update.get().map_or_else(|| self.has_core(), |update| update.learners.contains(&shared.me));
+        let may_be_learner = self.update.get().is_none_or(|update| update.learners.contains(&shared.me));
         let is_heard = match &self.role {
             Role::Leader(leader) => leader.replication.reachable(&shared.links) >= self.config.write_quorum,
             // It finds out.

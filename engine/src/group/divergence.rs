@@ -27,7 +27,7 @@
 //! entries may have been acknowledged.
 //!
 //! # When repair is impossible
-//! Repair may be disabled, there may be no core to choose another leader, or no majority may agree ([`Stuck`]). The
+//! Repair may be disabled, or no majority may agree ([`Stuck`]). The
 //! replica then refuses requests with an explanation until an operator restarts its node. If no majority agrees, the
 //! operator must kill the corrupt node: a clean stop would save its state.
 //!
@@ -133,11 +133,7 @@ impl Group {
         }
         let group = self.config.group;
         shared.outputs.notify(Event::Diverged { group, window });
-        let stuck = match &self.role {
-            _ if !shared.settings.repair => Some(Stuck::RepairIsOff),
-            Role::Leader(_) if !self.config.is_assigned() => Some(Stuck::NobodyElse),
-            Role::Leader(_) | Role::Candidate(_) | Role::Follower(_) => None,
-        };
+        let stuck = (!shared.settings.repair).then_some(Stuck::RepairIsOff);
         if let Some(why) = stuck {
             shared.outputs.notify(Event::ManualInterventionRequired { group, why });
         }
@@ -203,7 +199,7 @@ impl Group {
     /// Tells the leader, if there is one, that this replica needs a snapshot. A candidate is not told: it may have use for the
     /// log.
     pub(super) fn report_diverged(&mut self, shared: &mut Shared, now: Instant) {
-        let is_active = !self.has_core() || self.config.epoch == self.promise;
+        let is_active = self.config.epoch == self.promise;
         let Some(diverged) = self.diverged.as_mut().filter(|diverged| diverged.stuck.is_none()) else { return };
         if diverged.report_at > now {
             return;

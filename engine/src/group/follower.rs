@@ -14,8 +14,7 @@
 //! generation only once that is active, because an operator may accept a different loss instead.
 //!
 //! # Source
-//! `docs/replication.md`, "Followers" and "Accepted loss". `replication::founding` decides which incarnation of a
-//! leader is accepted.
+//! `docs/replication.md`, "Followers" and "Accepted loss".
 
 mod inbox;
 mod overlap;
@@ -23,7 +22,7 @@ mod overlap;
 use super::replication::fanout::{NO_LEASE, READING_FOR};
 use super::replication::reading::Reading;
 use super::{Group, Role, Shared};
-use crate::base::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId};
+use crate::base::ids::{Epoch, GroupId, LogIndex, ReplicaId};
 use crate::base::planted::{self, rule};
 use crate::base::time::Instant;
 use crate::group::output::{Event, SmallMessage};
@@ -194,21 +193,6 @@ impl Follower {
     pub(super) fn owe_nothing(&mut self) {
         self.ack = None;
     }
-
-    /// Whether `from` may lead this replica. A new incarnation of the leader is accepted only while the log is empty.
-    fn accepts(&mut self, from: ReplicaId, leader: NodeId, has_entries: bool) -> bool {
-        if from.node != leader {
-            return false;
-        }
-        match self.leader {
-            Some(known) if known == from => true,
-            Some(_) if has_entries => false,
-            Some(_) | None => {
-                self.follow(Some(from));
-                true
-            }
-        }
-    }
 }
 
 impl Group {
@@ -223,24 +207,11 @@ impl Group {
         envelope: &Envelope<'_>,
     ) -> Result<(), LogFull> {
         let Envelope { from, epoch, .. } = *envelope;
-        let is_accepted = if self.has_core() {
-            if epoch > self.promise && self.is_named(from) {
-                self.promise_to(shared, epoch, from);
-            }
-            self.follows(from, epoch)
-                || (planted::is(planted::common::OLD_LEADER_FOLLOWED) && matches!(self.role, Role::Follower(_)))
-        } else {
-            let has_entries = self.replica.log.last() > LogIndex(0);
-            let leader = self.config.leader;
-            let is_accepted = match &mut self.role {
-                Role::Follower(follower) => epoch >= self.promise && follower.accepts(from, leader, has_entries),
-                Role::Leader(_) | Role::Candidate(_) => false,
-            };
-            if is_accepted && epoch > self.promise {
-                self.promise = epoch;
-            }
-            is_accepted
-        };
+        if epoch > self.promise && self.is_named(from) {
+            self.promise_to(shared, epoch, from);
+        }
+        let is_accepted = self.follows(from, epoch)
+            || (planted::is(planted::common::OLD_LEADER_FOLLOWED) && matches!(self.role, Role::Follower(_)));
         if !is_accepted {
             self.refuse(shared, from, epoch);
             return Ok(());
@@ -374,10 +345,8 @@ impl Group {
 
     /// Returns the loss generation of an epoch, if the core has told of it last.
     pub(super) fn loss_gen_of(&self, epoch: Epoch) -> Option<u64> {
-        let Some((active, loss_gen)) = self.update.active() else {
-            // Only a core accepts losses. A replica that has inherited a log may not have heard from it yet.
-            return (!self.has_core()).then_some(self.loss_gen);
-        };
+        // A replica that has inherited a log may not have heard from the core yet.
+        let (active, loss_gen) = self.update.active()?;
         if active == epoch {
             return Some(loss_gen);
         }

@@ -47,10 +47,9 @@ mod writes;
 
 use super::outboxes::Broadcast;
 use super::reads::readers::Coherence;
-use crate::base::ids::{LogIndex, NodeId};
+use crate::base::ids::LogIndex;
 use crate::base::time::Instant;
 use crate::config::{GroupConfig, Settings};
-use crate::group::replication::founding::Founding;
 use crate::group::waiting::{WaitingList, earliest};
 use crate::machine::command::Command;
 use crate::machine::state::State;
@@ -98,13 +97,6 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    /// Creates the leader of a static configuration, which bootstraps without a core.
-    pub(super) fn new(config: &GroupConfig, me: NodeId) -> Self {
-        let mut leader = Self::with_status(Status::Founding(Founding::default()), false);
-        leader.replication.add_static_peers(config, me);
-        leader
-    }
-
     /// Creates the leader of a configuration that the core has decided.
     pub(super) fn with_status(status: Status, is_sync: bool) -> Self {
         Self {

@@ -104,17 +104,6 @@ pub enum Refusal {
         /// The write quorum.
         need: usize,
     },
-    /// The leader restarted empty, while other replicas hold entries from its previous incarnation.
-    #[error("UNAVAILABLE missing {}.{}: node {} restarted empty while {witnesses} replicas of group {group} still \
-         follow its previous incarnation; see `quorate status`", missing.node, missing.incarnation, missing.node)]
-    Unavailable {
-        /// The group.
-        group: GroupId,
-        /// The lost incarnation.
-        missing: ReplicaId,
-        /// How many replicas said so.
-        witnesses: usize,
-    },
     /// This node does not lead the group.
     #[error("NOTLEADER node {leader} leads group {group}")]
     NotLeader {
@@ -226,9 +215,6 @@ pub enum Stuck {
          other replicas"
     )]
     RepairIsOff,
-    /// No other replica can lead, because there is no consistent core.
-    #[error("the only replica that can lead is corrupt; export the data from another replica and recreate the cluster")]
-    NobodyElse,
     /// Members differ, and too few agree on what is right.
     #[error(
         "its replicas differ and no majority agrees; compare them, then kill -9 the corrupt node, delete its saved data and \
@@ -272,7 +258,7 @@ impl core::fmt::Display for Bottleneck {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// Enough members accepted the leader: the group exists from now on.
+    /// This replica leads the first configuration: the group exists from now on.
     Founded {
         /// The group.
         group: GroupId,
@@ -311,13 +297,6 @@ pub enum Event {
         group: GroupId,
         /// The last entry it knew to be committed.
         commit: LogIndex,
-    },
-    /// The leader restarted without memory and may not lead.
-    Unavailable {
-        /// The group.
-        group: GroupId,
-        /// The lost incarnation.
-        missing: ReplicaId,
     },
     /// A member came back without its memory: it copies the log and is not counted.
     Learner {

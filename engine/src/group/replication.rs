@@ -1,12 +1,10 @@
 //! Building blocks of the replication protocol, which `docs/replication.md` describes.
 //!
 //! [`quorum`] computes commit indexes and lease ends, `progress` tracks what to send each peer, `fanout` chooses who gets
-//! it at once, `pace` schedules copies, `founding` bootstraps a static configuration, and [`comparison`] detects
-//! diverged replicas.
+//! it at once, `pace` schedules copies, and [`comparison`] detects diverged replicas.
 
 pub(crate) mod distances;
 pub(crate) mod fanout;
-pub(crate) mod founding;
 pub(crate) mod links;
 pub(crate) mod notices;
 pub(crate) mod pace;

@@ -3,7 +3,6 @@
 use crate::base::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::base::slots::SlotRange;
 use crate::group::output::Stuck;
-use crate::group::replication::founding::Verdict;
 use crate::group::replication::links::Links;
 use crate::group::replication::progress::Progress;
 use crate::util::cold::ColdSort;
@@ -56,13 +55,6 @@ pub enum GroupState {
         have: usize,
         /// How many it needs.
         need: usize,
-    },
-    /// This node would lead it, but restarted without its memory.
-    Unavailable {
-        /// The lost incarnation.
-        missing: ReplicaId,
-        /// How many replicas still follow that incarnation.
-        witnesses: usize,
     },
     /// The core has not assigned its members yet.
     Undecided,
@@ -150,15 +142,12 @@ impl Group {
             Role::Follower(follower) => return GroupState::Following { leader: follower.leader() },
         };
         let (have, need) = (leader.replication.reachable(links), self.config.write_quorum);
-        match leader.replication.verdict(links, &self.config) {
-            Verdict::Founded if !leader.replication.may_read(self.replica.commit) => GroupState::TakingOver,
-            Verdict::Founded if have >= need => GroupState::Serving,
-            Verdict::Founded => GroupState::Waiting { have, need },
-            Verdict::Waiting { have, need } => GroupState::Waiting { have, need },
-            Verdict::Refused { earlier, witnesses } => {
-                let missing = ReplicaId { node: self.config.leader, incarnation: earlier };
-                GroupState::Unavailable { missing, witnesses }
-            }
+        if !leader.replication.may_read(self.replica.commit) {
+            GroupState::TakingOver
+        } else if have >= need {
+            GroupState::Serving
+        } else {
+            GroupState::Waiting { have, need }
         }
     }
 

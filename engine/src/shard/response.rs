@@ -187,7 +187,6 @@ impl From<&Refusal> for Failed {
             Refusal::NoQuorum { have, need, .. } | Refusal::NoLease { have, need, .. } => {
                 (Code::NoQuorum, [have as u64, need as u64])
             }
-            Refusal::Unavailable { witnesses, .. } => (Code::Unavailable, [witnesses as u64, 0]),
             Refusal::Diverged { .. } | Refusal::MachineInactive => (Code::Unavailable, [0; 2]),
             Refusal::NoMachine => (Code::NotBuilt, [0; 2]),
             Refusal::NotLeader { leader, .. } => (Code::NotLeader, [u64::from(leader.0), 0]),

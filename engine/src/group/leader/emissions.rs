@@ -164,9 +164,7 @@ impl Emissions {
     /// Whether an earlier leader may have answered a call whose events are not in their stream.
     #[cold]
     fn may_inherit_events(&mut self, log: &Appender<'_>) -> bool {
-        let (Status::Adopted { view, .. } | Status::Serving { view }) = *log.replication.status() else {
-            return false;
-        };
+        let (Status::Adopted { view, .. } | Status::Serving { view }) = *log.replication.status();
         if log.state().has_events() {
             return true;
         }

@@ -88,8 +88,6 @@ impl Leading<'_> {
         let Some(response) = self.replicator().handle_response(shared, now, envelope) else { return };
         match response.outcome {
             Outcome::Nothing => {}
-            // If there is no room, the alarm is set.
-            Outcome::Accepted => _ = self.try_found(shared, now),
             Outcome::WantsLease { asked } => self.leader.coherence.handle_reader(now, envelope.from, asked, None),
             Outcome::Acknowledged | Outcome::Installed => self.advance_commit(shared, now),
             Outcome::Renewed => self.confirm_renewals(shared),

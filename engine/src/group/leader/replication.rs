@@ -15,7 +15,6 @@
 mod change;
 mod commit;
 mod comparison;
-mod founding;
 mod lazy;
 mod lease_demand;
 mod quorum_check;
@@ -33,7 +32,6 @@ use crate::config::{GroupConfig, LeaseLength, Settings};
 use crate::group::output::{OutputQueue, Stuck};
 use crate::group::reads::readers::{Coherence, Readers};
 use crate::group::replication::fanout::Fanout;
-use crate::group::replication::founding::Founding;
 use crate::group::replication::links::Links;
 use crate::group::replication::notices::{Notices, Urgency};
 use crate::group::replication::pace::Pace;
@@ -94,8 +92,6 @@ pub(in crate::group) struct Replication {
     learners: Vec<ReplicaId>,
     /// When to repeat an unanswered request to the core.
     ask_at: Option<Instant>,
-    /// When to retry the bootstrap after the log was full.
-    found_at: Option<Instant>,
     /// See [`Replication::renew_again`].
     renew_from: Instant,
 }
@@ -118,10 +114,6 @@ impl Synced {
 /// A leader's stage on the way to serving.
 #[derive(Debug, Hash)]
 pub(in crate::group) enum Status {
-    /// Asking the members whether they follow an earlier incarnation of this node.
-    Founding(Founding),
-    /// Its first entry, at `view`, is not committed yet. Members may still turn to another incarnation.
-    Proposing { view: LogIndex, founding: Founding },
     /// Its epoch is not active yet. W members must hold its first entry, at this index, and all read leases of earlier
     /// leaders must have run out, or the previous leader, `awaited`, must have promised; then it asks for activation.
     /// Nothing is committed or read before.
@@ -151,7 +143,6 @@ impl Replication {
             spread: Spread::default(),
             learners: Vec::new(),
             ask_at: None,
-            found_at: None,
             renew_from: Instant(0),
         }
     }
@@ -160,9 +151,6 @@ impl Replication {
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.node == node) else { return };
         if peer.present == Some(incarnation) {
             peer.on_lost();
-            if let Some(founding) = self.founding() {
-                founding.forget(node);
-            }
         }
     }
 
@@ -301,7 +289,6 @@ impl Replication {
     ) -> Option<Instant> {
         earliest([
             earliest(self.peers.iter().map(|peer| peer.answers_by(settings.probe_after))),
-            self.found_at,
             self.ask_at,
             self.next_quorum_check(config, replica, settings, set),
             self.spread.next_alarm(),

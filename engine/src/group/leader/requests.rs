@@ -144,7 +144,6 @@ impl Leading<'_> {
             // Followers would refuse it for ever, with all that follows it.
             return Err(Refusal::NotHere { group: self.config.group });
         }
-        self.leader.replication.check_serving(&shared.links, self.config)?;
         if self.leader.replication.is_closing() {
             check_closing(&self.leader.replication, self.config.group, shared.me.node, command)?;
         }

@@ -7,10 +7,9 @@ use super::Leader;
 use super::borrows::Parts;
 use super::outages::Delays;
 use super::quorums::RoundFacts;
-use super::replication::{Status, Turn};
+use super::replication::Turn;
 use crate::base::ids::LogIndex;
-use crate::base::time::{Instant, LogTime};
-use crate::group::output::Event;
+use crate::base::time::Instant;
 use crate::group::replication::notices::Urgency;
 use crate::group::waiting::Cause;
 use crate::group::{Group, Leading, Role, Shared};
@@ -40,14 +39,11 @@ impl Leading<'_> {
     /// Runs the timeouts and retries that are due.
     ///
     /// # Errors
-    /// The log has no room for the group's first entry or the end of a key: the caller makes room and calls again, or leaves
+    /// The log has no room for the end of a key: the caller makes room and calls again, or leaves
     /// it for a moment.
     pub(in crate::group) fn on_alarm(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
         let lease_use = self.leader.coherence.lease_use(self.readers);
         self.leader.replication.renew_as_planned(shared, self.config, lease_use, now);
-        if self.leader.replication.take_founding_retry(now) {
-            self.try_found(shared, now)?;
-        }
         self.time_out_waiters(shared, now);
         self.leader.replication.retransmit_renewals(now);
         if self.replicator().review_quorum(shared, now) {
@@ -66,9 +62,6 @@ impl Leading<'_> {
     }
 
     pub(in crate::group) fn end_turn(&mut self, shared: &mut Shared, now: Instant, position: usize) {
-        if let Status::Founding(_) = *self.leader.replication.status() {
-            let _ = self.try_found(shared, now);
-        }
         self.anchor_key_clock(shared, now);
         // Acknowledgements advance the commit index as they arrive, but W = 1 needs none.
         if self.config.write_quorum == 1 {
@@ -141,29 +134,6 @@ impl Leading<'_> {
         self.leader.replication.record_waiting(now, is_waiting);
     }
 
-    /// Begins to lead if enough members accept this incarnation.
-    ///
-    /// # Errors
-    /// The log has no room for the first entry: an alarm tries again, when the caller can make some.
-    #[cold]
-    pub(super) fn try_found(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        let Some(founding) = self.leader.replication.take_founding(self.config) else { return Ok(()) };
-        self.leader.clock.start(now, LogTime(0));
-        match self.appender(shared, now).append_view() {
-            Ok(view) => {
-                self.leader.replication.on_founded(founding, view.index);
-                shared.outputs.notify(Event::Founded { group: self.config.group });
-                self.advance_commit(shared, now);
-            }
-            Err(full) => {
-                self.leader.clock.stop();
-                self.leader.replication.retry_founding(founding, now);
-                return Err(full);
-            }
-        }
-        Ok(())
-    }
-
     /// Logs the wall clock, if the key clock needs it. If the log is full, a later turn does. So it does during a long script,
     /// which would otherwise start again after each step of the wall clock, until its request times out.
     #[inline]
@@ -173,7 +143,6 @@ impl Leading<'_> {
         if (leader.clock.key_clock(state).is_set() || has_deadlines())
             && !leader.replication.is_closing()
             && !leader.queue.is_suspended()
-            && !matches!(leader.replication.status(), Status::Founding(_))
         {
             let _ = self.appender(shared, now).log_wall_clock();
         }

@@ -39,8 +39,7 @@ impl Group {
     /// Whether the followed epoch is known to be active. Answers carry the loss generation, which only a configuration
     /// update supplies.
     pub(in crate::group) fn knows_epoch(&self) -> bool {
-        self.update.active().map_or_else(|| !self.has_core(), |(epoch, _)| epoch == self.promise)
-            || planted::is(coherence::ACTIVE_FIRST)
+        self.update.active().is_some_and(|(epoch, _)| epoch == self.promise) || planted::is(coherence::ACTIVE_FIRST)
     }
 
     /// See [`Engine::read`](crate::engine::Engine::read).

@@ -129,7 +129,6 @@ impl Sim {
             Refusal::Overload { .. } => self.note("a request found the log, the group or the waiting list full"),
             Refusal::OutOfMemory { .. } => self.note("a request found the memory full"),
             Refusal::NotLeader { .. }
-            | Refusal::Unavailable { .. }
             | Refusal::NotHere { .. }
             | Refusal::Diverged { .. }
             | Refusal::NoMachine
@@ -155,7 +154,7 @@ impl Sim {
             Notice::Diverged { .. } => self.note("a replica was found to be wrong"),
             Notice::Resynchronised { .. } => self.note("a replica copied the state of its leader"),
             Notice::ManualInterventionRequired { group, why } => panic!("{group} needs an operator: {why}"),
-            Notice::Founded { .. } | Notice::Adopted { .. } | Notice::Serving { .. } | Notice::Unavailable { .. } => {}
+            Notice::Founded { .. } | Notice::Adopted { .. } | Notice::Serving { .. } => {}
             Notice::SnapshotStarted { group, .. } => self.disturb_snapshot(*group),
         }
     }

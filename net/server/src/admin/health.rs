@@ -183,7 +183,6 @@ fn why_not(state: Option<GroupState>) -> String {
     match state {
         Some(GroupState::Waiting { have, need }) => format!("reaches only {have} of the {need} replicas it needs"),
         Some(GroupState::Diverged { .. }) => "has diverged".to_owned(),
-        Some(GroupState::Unavailable { .. }) => "its replicas follow an earlier incarnation of this node".to_owned(),
         _ => "is not serving yet".to_owned(),
     }
 }

@@ -110,9 +110,4 @@ impl LogClock {
         }
         has_deadline
     }
-
-    /// Undoes [`LogClock::start`], because the bootstrap has found the log full.
-    pub(in crate::group) fn stop(&mut self) {
-        self.began = None;
-    }
 }

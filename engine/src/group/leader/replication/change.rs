@@ -219,7 +219,7 @@ impl Replicator<'_> {
     /// Sends the leader's outstanding requests to the core, at most once per retry interval. To send a new request at
     /// once, clear `ask_at` first.
     pub(in crate::group) fn ask_core(&mut self, net: &mut impl Network, now: Instant) {
-        if !self.config.is_assigned() || self.own.ask_at.is_some_and(|at| at > now) {
+        if self.own.ask_at.is_some_and(|at| at > now) {
             return;
         }
         let mut is_asking = self.ask_to_activate(net, now);

@@ -7,7 +7,6 @@ use super::{Replication, Status, Synced};
 use crate::base::ids::LogIndex;
 use crate::base::planted::{self, rule};
 use crate::config::GroupConfig;
-use crate::group::replication::founding::view_quorum;
 use crate::protocol::quorum::nth_largest;
 use crate::storage::replica::Replica;
 
@@ -38,13 +37,12 @@ impl Replication {
 
     /// Returns how far to commit, if that is beyond the commit index.
     #[inline(always)]
-    pub(in crate::group) fn try_commit(&mut self, config: &GroupConfig, replica: &Replica) -> Option<Commit> {
+    pub(in crate::group) fn try_commit(&self, config: &GroupConfig, replica: &Replica) -> Option<Commit> {
         let write_quorum = config.write_quorum;
         // Entries of older epochs commit only through this epoch's VIEW, its first entry.
         let (view, quorum) = match self.status {
             Status::Adopted { view, .. } if planted::is(rule::ACTIVE_BEFORE_ACK) => (view, write_quorum),
-            Status::Founding(_) | Status::Adopted { .. } => return None,
-            Status::Proposing { view, .. } => (view, view_quorum(config.members.len(), write_quorum)),
+            Status::Adopted { .. } => return None,
             Status::Serving { view } if planted::is(planted::common::QUORUM_TOO_SMALL) => {
                 (view, write_quorum.saturating_sub(1).max(1))
             }
@@ -53,9 +51,6 @@ impl Replication {
         let held = self.held(replica, quorum);
         if held <= replica.commit || held < view {
             return None;
-        }
-        if let Status::Proposing { .. } = self.status {
-            self.status = Status::Serving { view };
         }
         Some(Commit { view, held })
     }

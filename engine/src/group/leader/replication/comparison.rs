@@ -99,8 +99,8 @@ impl Replicator<'_> {
         for peer in peers.iter().filter(|peer| peer.is_member && !peer.compared.is_wrong) {
             if peer.is_voter_present() && peer.compared.at() >= since {
                 votes.add(peer.compared.change);
-            } else if self.config.is_assigned() || peer.present.is_some() {
-                // One that does not come back is replaced by the core, where there is one.
+            } else {
+                // One that does not come back is replaced by the core.
                 votes.add_later();
             }
         }

@@ -261,7 +261,6 @@ impl Replication {
         match self.status {
             Status::Serving { view } => commit >= view || planted::is(planted::common::READ_BEFORE_VIEW),
             Status::Adopted { .. } => planted::is(planted::common::READ_BEFORE_VIEW),
-            Status::Founding(_) | Status::Proposing { .. } => false,
         }
     }
 

@@ -1,6 +1,6 @@
 //! How the leader handles a peer's connection and its responses: acknowledgements, mismatches and refusals.
 
-use super::{Network, Replication, Replicator, Status};
+use super::{Network, Replication, Replicator};
 use crate::base::ids::ReplicaId;
 use crate::base::planted;
 use crate::base::time::Instant;
@@ -23,8 +23,6 @@ pub(in crate::group) enum Outcome {
     Installed,
     /// It knows more renewals.
     Renewed,
-    /// It accepts the bootstrap.
-    Accepted,
     /// It asks for a reader lease, at this time of its own clock.
     WantsLease {
         asked: Instant,
@@ -83,7 +81,7 @@ impl Replicator<'_> {
         let Some(position) = self.own.peers.iter().position(|peer| peer.node == replica.node) else { return };
         self.own.peers[position].on_connected(replica.incarnation, last, now);
         self.judge_again(net);
-        if self.own.admit_static_peer(self.config, position, replica) && self.own.peers[position].is_learner_present() {
+        if self.own.peers[position].is_learner_present() {
             net.outputs().notify(Event::Learner { group: self.config.group, replica });
         }
     }
@@ -130,7 +128,7 @@ impl Replicator<'_> {
                 Outcome::Nothing
             }
             Message::Refused(refused) => {
-                self.handle_refused(net, now, position, refused);
+                self.handle_refused(net, now, refused);
                 Outcome::Nothing
             }
             Message::Diverged(_) => {
@@ -177,10 +175,6 @@ impl Replicator<'_> {
         let peer = &mut self.own.peers[position];
         peer.on_ack(tally, ack.matched, lease_start(&ack, now), now);
         peer.record_grant(length.held_until(lease_start(&ack, now), net.settings()));
-        if let (Status::Founding(founding), Some(replica)) = (&mut self.own.status, peer.replica()) {
-            founding.record_accepted(replica);
-            return Outcome::Accepted;
-        }
         Outcome::Acknowledged
     }
 
@@ -206,7 +200,7 @@ impl Replicator<'_> {
             return;
         }
         // An acknowledged prefix never has to be looked for again, except at a learner that was removed and has freed it.
-        if self.config.is_assigned() && !peer.is_voter_present() && peer.next_voter.is_none() {
+        if !peer.is_voter_present() && peer.next_voter.is_none() {
             peer.matched = peer.matched.min(mismatch.hint);
         }
         let hint = mismatch.hint.max(peer.matched).min(last);
@@ -289,17 +283,13 @@ impl Replicator<'_> {
     }
 
     #[cold]
-    fn handle_refused(&mut self, net: &mut impl Network, now: Instant, position: usize, refused: Refused) {
-        if self.config.is_assigned() {
-            if refused.promise > self.epoch() {
-                if !core::mem::replace(&mut self.own.is_refused, true) {
-                    self.own.ask_at = None;
-                }
-                self.ask_core(net, now);
+    fn handle_refused(&mut self, net: &mut impl Network, now: Instant, refused: Refused) {
+        if refused.promise > self.epoch() {
+            if !core::mem::replace(&mut self.own.is_refused, true) {
+                self.own.ask_at = None;
             }
-            return;
+            self.ask_core(net, now);
         }
-        self.handle_founding_refused(net, position, refused);
     }
 }
 

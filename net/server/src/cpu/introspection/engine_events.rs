@@ -91,12 +91,6 @@ impl EventLog {
                 self.takeovers.remove(group);
                 tracing::info!(cpu, group = group.0, epoch = epoch.0, "stepped down as group leader");
             }
-            Event::Unavailable { group, missing } => tracing::error!(
-                cpu,
-                group = group.0,
-                "group unavailable: replicas follow another incarnation of this node, {missing:?}; unless it just \
-                 restarted, check for a duplicate node.id"
-            ),
             Event::Learner { replica, .. } => {
                 // Every group that is led here has this event.
                 if env.shared.logged_restarts.insert(replica.node, *replica) != Some(*replica) {
