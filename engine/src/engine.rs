@@ -183,7 +183,7 @@ impl Engine {
             );
             positions.insert(group, position);
         }
-        let has_core = groups.iter().all(|group| group.members.is_empty());
+        let is_containing = shared.has_core;
         let first: Vec<GroupConfig> = groups.iter().filter(|group| group.leader_replica().is_some()).cloned().collect();
         let groups = groups.into_iter().enumerate();
         let groups: Vec<Group> =
@@ -207,7 +207,7 @@ impl Engine {
             followed: None,
             turned: None,
             offers: Vec::new(),
-            is_containing: has_core,
+            is_containing,
             panics: Vec::new(),
             is_cutting_over: false,
         };
@@ -746,6 +746,7 @@ fn shared_by(groups: &[GroupConfig], settings: Settings, me: ReplicaId) -> Share
         me,
         outboxes: Default::default(),
         upgrade: UpgradeStage::Pending,
+        has_core: groups.iter().all(|group| group.members.is_empty()),
         machine_versions: BTreeMap::new(),
         runs_chores: true,
         outputs: OutputQueue::default(),

@@ -96,6 +96,8 @@ pub(crate) struct Shared {
     pub(crate) me: ReplicaId,
     /// Decides which entries, messages and records this CPU may produce.
     pub(crate) upgrade: UpgradeStage,
+    /// Whether a consistent core can replace a replica or a leader.
+    pub(crate) has_core: bool,
     pub(crate) outboxes: outboxes::Outboxes,
     pub(crate) machine_versions: ActiveVersions,
     /// Whether the host submits chores, without which no poll on an instance begins or ends.

@@ -179,6 +179,4 @@ impl Host<()> for Peers {
 
 const OTHER: NodeId = NodeId(2);
 const ROUNDS_MAX: u64 = 8;
-/// The kinds of commands for the router; repeated here, so that a change of either side is noticed.
-const RELAY: u8 = 3;
 const FEED: u8 = 5;

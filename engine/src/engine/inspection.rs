@@ -58,6 +58,7 @@ impl Engine {
         } = self;
         let Shared {
             upgrade: _,
+            has_core: _,
             outboxes: _,
             machine_versions: _,
             runs_chores: _,
@@ -95,7 +96,7 @@ impl Engine {
         (me, waiting, used_bytes, reserved_bytes, connected, busy, links, pace, dirty, alarms).hash(hasher);
         (sweeps, sweep_pause, deferred, applying.behind_since()).hash(hasher);
         applying.queued().for_each(|group| group.hash(hasher));
-        format!("{fanout:?}").hash(hasher);
+        fanout.hash(hasher);
         for group in groups {
             group.hash(hasher);
             group.visit_entries(pool, |entry| entry.raw().hash(hasher));

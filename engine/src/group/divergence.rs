@@ -27,7 +27,7 @@
 //! entries may have been acknowledged.
 //!
 //! # When repair is impossible
-//! Repair may be disabled, or no majority may agree ([`Stuck`]). The
+//! Repair may be disabled, there may be no core to choose another leader, or no majority may agree ([`Stuck`]). The
 //! replica then refuses requests with an explanation until an operator restarts its node. If no majority agrees, the
 //! operator must kill the corrupt node: a clean stop would save its state.
 //!
@@ -133,7 +133,11 @@ impl Group {
         }
         let group = self.config.group;
         shared.outputs.notify(Event::Diverged { group, window });
-        let stuck = (!shared.settings.repair).then_some(Stuck::RepairIsOff);
+        let stuck = match &self.role {
+            _ if !shared.settings.repair => Some(Stuck::RepairIsOff),
+            Role::Leader(_) if !shared.has_core => Some(Stuck::NobodyElse),
+            Role::Leader(_) | Role::Candidate(_) | Role::Follower(_) => None,
+        };
         if let Some(why) = stuck {
             shared.outputs.notify(Event::ManualInterventionRequired { group, why });
         }

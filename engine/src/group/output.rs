@@ -215,6 +215,9 @@ pub enum Stuck {
          other replicas"
     )]
     RepairIsOff,
+    /// No other replica can lead, because there is no consistent core.
+    #[error("the only replica that can lead is corrupt; export the data from another replica and recreate the cluster")]
+    NobodyElse,
     /// Members differ, and too few agree on what is right.
     #[error(
         "its replicas differ and no majority agrees; compare them, then kill -9 the corrupt node, delete its saved data and \

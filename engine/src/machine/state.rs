@@ -480,7 +480,7 @@ impl State {
         }
         // `Kv` refuses a read in the log.
         let target = if command.op.is_write() { family_of(command).target } else { Target::Keys };
-        let has_records = matches!(target, Target::Module(_) | Target::Leases);
+        let has_records = matches!(target, Target::Module(_) | Target::Leases | Target::Hosted);
         let records_before = has_records.then(|| watches::records_digest(self));
         match target {
             Target::Keys | Target::Listing => {

@@ -1,15 +1,18 @@
 //! Replicas that diverge, through a flipped byte or a wrongly applied entry.
 
-use quorate_engine::config::Config;
-use quorate_engine::ids::{LogIndex, NodeId};
+use quorate_engine::config::{Config, Placement};
+use quorate_engine::engine::{Engine, Input};
+use quorate_engine::ids::{Incarnation, LogIndex, NodeId, ReplicaId};
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::kv::Damage;
 use quorate_engine::message::Message;
-use quorate_engine::output::{Event, Refusal, Stuck};
+use quorate_engine::output::{Event, Output, Refusal, Stuck, Token};
 use quorate_engine::replication::comparison::Window;
 use quorate_engine::scheduler::Limits;
+use quorate_engine::slots::{SlotMap, slot_of};
 use quorate_engine::testing::cluster::{Cluster, End};
-use quorate_engine::{GroupState, Standing};
+use quorate_engine::time::Instant;
+use quorate_engine::{GroupState, Level, Request, Standing};
 
 use crate::support::{A, B, C, Calls, G, short_log, start};
 
@@ -58,6 +61,27 @@ fn a_flipped_byte_on_an_idle_follower_is_detected_and_repaired() {
     cluster.write(b"key7", b"another");
     cluster.run_for(10);
     cluster.check();
+}
+
+#[test]
+fn a_corrupt_leader_without_a_core_says_that_nobody_else_can_lead() {
+    let placement = Placement::new(SlotMap::new(1).unwrap(), vec![A], 1, 1).unwrap();
+    let me = ReplicaId { node: A, incarnation: Incarnation(1) };
+    let groups = vec![placement.group(G).with_incarnation(me.incarnation)];
+    let mut engine = Engine::new(short_log(64).build().unwrap(), me, groups);
+    engine.end_turn(Instant(0)).for_each(drop);
+    let mut set = Vec::new();
+    Command { value: b"value", ..Command::new(Op::Set, b"key") }.encode_into(&mut set);
+    let (slot, level, after) = (slot_of(b"key"), Level::Commit, LogIndex(0));
+    let request = Request { token: Token(1), group: G, slot, command: &set, level, after };
+    engine.handle(Instant(0), Input::Request(request)).for_each(drop);
+    engine.end_turn(Instant(0)).for_each(drop);
+    assert!(engine.corrupt(G, b"key", Damage::Byte));
+
+    let stuck = Event::ManualInterventionRequired { group: G, why: Stuck::NobodyElse };
+    assert!((1..1_000).any(|ms| {
+        engine.end_turn(Instant(ms * 1_000_000)).any(|output| matches!(output, Output::Notify(event) if event == stuck))
+    }));
 }
 
 #[test]

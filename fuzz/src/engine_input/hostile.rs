@@ -161,7 +161,7 @@ fn command(script: &mut Script<'_>, group: usize) -> Option<Vec<u8>> {
     let (op, flags) = (script.byte() % OPS, Flags(script.byte()));
     let key = key(script, group);
     let mut bytes = Vec::new();
-    if (Op::Machine as u8..=Op::Tick as u8).contains(&op) && flags.0 >= 0x80 {
+    if (Op::Machine as u8..=Op::Hosted as u8).contains(&op) && flags.0 >= 0x80 {
         let keys = KEYS[group].iter().map(Vec::as_slice).filter(|other| slot_of(other) == slot_of(key));
         let bytes = super::extensions::command(script, &keys.chain([key]).collect::<Vec<_>>());
         return Command::check(&bytes).is_ok().then_some(bytes);

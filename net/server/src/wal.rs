@@ -10,7 +10,6 @@ pub mod disk;
 pub mod manifest;
 pub(crate) mod thread;
 
-use crate::context::Shared;
 use crate::context::facts::Facts;
 
 /// Returns why a node that holds groups would not save them.

@@ -1,6 +1,5 @@
 //! The `QUORUM` commands on real nodes. Linearizability under network partitions is checked by the harness's fault tests.
 
-use quorate::client::ClientOptions;
 use quorate::client::blocking::{Client, RequestError};
 use quorate_engine::quorum::{QuorumConfig, ReadOptions, ReadQuorum, WriteQuorum, WriteState};
 

@@ -1,9 +1,5 @@
 //! Transactions, conditional writes, decimal increments and deadlines over RESP.
 
-use quorate::client::ClientOptions;
-use quorate::client::blocking::Client;
-use quorate_engine::machine::extension::conditional::Condition;
-
 use super::daemons::{Cluster, Shape, until};
 use super::database::Database;
 use super::resp::{Reply, Resp};

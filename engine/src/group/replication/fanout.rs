@@ -17,6 +17,7 @@
 //! # Source
 //! Hedged requests: Dean and Barroso, "The Tail at Scale", 2013. The timeout is that of RFC 6298, section 2.
 
+use core::hash::{Hash, Hasher};
 use core::time::Duration;
 use std::sync::Arc;
 
@@ -61,7 +62,15 @@ pub(crate) struct Fanout {
     distances: Arc<Distances>,
 }
 
-#[derive(Debug)]
+/// Leaves out the settings and the statistics.
+impl Hash for Fanout {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        let Self { ranking, batch, batch_at, paced_until, has_entries, loaded_until, has_subscribers, .. } = self;
+        (ranking, batch, batch_at, paced_until, has_entries, loaded_until, has_subscribers).hash(hasher);
+    }
+}
+
+#[derive(Debug, Hash)]
 struct Ranked {
     node: NodeId,
     times: Option<AckTimes>,
@@ -80,7 +89,7 @@ struct Ranked {
 }
 
 /// The smoothed time of a node's acknowledgements, and its mean deviation.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 struct AckTimes {
     mean_ns: u64,
     deviation_ns: u64,
