@@ -12,13 +12,17 @@
 
 use core::fmt;
 use core::time::Duration;
+use std::collections::BTreeSet;
 
 use super::{OLDEST, UpgradeStatus};
 use crate::base::feature::FeatureVersion;
+use crate::base::ids::NodeId;
 use crate::base::time::Instant;
 
 /// A running node dials every voter twenty times in this time.
 const GRACE: Duration = Duration::from_secs(1);
+/// How long the raise waits for a registered node that has not linked. A dial of an earlier release can hang for two seconds.
+const GRACE_FOR_ABSENT: Duration = Duration::from_secs(5);
 
 /// What a process has learned about the age of its cluster.
 #[derive(Debug)]
@@ -28,7 +32,11 @@ pub struct Startup {
     /// Whether the cluster has had groups or members below [`OLDEST`].
     was_outdated: bool,
     has_met_old_build: bool,
-    raise_at: Instant,
+    /// The nodes that any voter has reported as registered.
+    registered: BTreeSet<NodeId>,
+    /// The nodes that are known to run this build.
+    upgraded: BTreeSet<NodeId>,
+    started_at: Instant,
     exit_at: Option<Instant>,
 }
 
@@ -62,14 +70,22 @@ impl Startup {
     /// Returns the state of a process that begins to listen `now`.
     #[must_use]
     pub fn new(now: Instant) -> Self {
-        let raise_at = now.saturating_add(GRACE);
-        Self { version: None, was_outdated: false, has_met_old_build: false, raise_at, exit_at: None }
+        Self {
+            version: None,
+            was_outdated: false,
+            has_met_old_build: false,
+            registered: BTreeSet::new(),
+            upgraded: BTreeSet::new(),
+            started_at: now,
+            exit_at: None,
+        }
     }
 
     /// Records the status of any voter, the local one included.
     pub fn record_status(&mut self, status: &UpgradeStatus) {
         self.version = self.version.max(Some(status.version));
         self.was_outdated |= status.is_outdated();
+        self.registered.extend(status.nodes.keys().copied());
     }
 
     /// Records that the cluster has groups. A voter reports its status before them.
@@ -82,6 +98,11 @@ impl Startup {
         self.has_met_old_build = true;
     }
 
+    /// Records that a node runs this build: the local one, or one that has linked to it.
+    pub fn record_new_build(&mut self, node: NodeId) {
+        self.upgraded.insert(node);
+    }
+
     /// Returns what is due.
     pub fn step(&mut self, now: Instant) -> Option<Step> {
         if self.stage() != Stage::Outdated {
@@ -90,7 +111,8 @@ impl Startup {
             let exit_at = *self.exit_at.get_or_insert(now.saturating_add(GRACE));
             (exit_at <= now).then(|| Step::Exit(TooOld(self.version.unwrap_or_default())))
         } else {
-            (self.raise_at <= now).then_some(Step::Raise)
+            let grace = if self.registered.is_subset(&self.upgraded) { GRACE } else { GRACE_FOR_ABSENT };
+            (self.started_at.saturating_add(grace) <= now).then_some(Step::Raise)
         }
     }
 
@@ -137,7 +159,6 @@ impl<V: fmt::Display> fmt::Display for TooOld<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::NodeId;
 
     fn ms(count: u64) -> Instant {
         Instant(count * 1_000_000)
@@ -158,11 +179,19 @@ mod tests {
     #[test]
     fn an_outdated_cluster_of_new_builds_is_raised_after_the_grace() {
         let mut startup = told(5, 5);
+        startup.record_new_build(NodeId(1));
         assert_eq!((startup.may_register(), startup.required()), (false, FeatureVersion::LATEST));
         assert_eq!([999, 1_000].map(|at| startup.step(ms(at))), [None, Some(Step::Raise)]);
         startup.record_status(&status(7, 7));
         startup.record_status(&status(5, 5));
         assert_eq!((startup.may_register(), startup.step(ms(2_000))), (true, None));
+    }
+
+    #[test]
+    fn the_raise_waits_longer_for_a_registered_node_that_has_not_linked() {
+        let mut startup = told(5, 5);
+        startup.record_new_build(NodeId(2));
+        assert_eq!([1_000, 4_999, 5_000].map(|at| startup.step(ms(at))), [None, None, Some(Step::Raise)]);
     }
 
     #[test]

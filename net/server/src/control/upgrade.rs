@@ -38,6 +38,7 @@ pub(super) struct Upgrade {
 impl Upgrade {
     pub(super) fn new(env: &Env, to_restore: Option<&State>) -> Self {
         let (mut startup, status) = (Startup::new(env.now), to_restore.map(State::upgrade_status));
+        startup.record_new_build(env.facts.node);
         status.iter().for_each(|status| startup.record_status(status));
         let (index, step, quorums, machines, caches, outdated) = Default::default();
         Self { startup, index, status: status.unwrap_or_default(), step, quorums, machines, caches, outdated }
@@ -106,6 +107,9 @@ impl Upgrade {
     /// Whether a process of `node` that supports `version` may take part.
     pub(super) fn admit(&mut self, node: NodeId, version: FeatureVersion) -> bool {
         let is_supported = version >= self.required();
+        if version >= FeatureVersion::LATEST {
+            self.startup.record_new_build(node);
+        }
         if !is_supported {
             self.startup.record_old_build();
             // In an outdated cluster it is this node that has to go.
