@@ -3,6 +3,9 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
+use quorate::client::ClientOptions;
+use quorate::client::blocking::Client;
+
 use crate::admin::wait_until_ready;
 use crate::backup::{recreate, text};
 use crate::daemons::{Cluster, Shape, until};
@@ -10,7 +13,7 @@ use crate::leases::{field, granted};
 use crate::membership::verb;
 use crate::operator::retry_cli;
 use crate::resp::{Reply, Resp};
-use crate::stopping::{ask, start, terminate};
+use crate::stopping::{ask, incarnation, start, terminate};
 
 const ALL: [u16; 3] = [1, 2, 3];
 
@@ -132,6 +135,21 @@ fn a_backup_outlives_the_node_that_it_was_started_at() {
 }
 
 #[test]
+fn a_node_that_is_stopped_before_it_has_registered_keeps_its_saved_data() {
+    let mut cluster = Cluster::start(&Shape::three().core(&[2]));
+    assert_eq!(ask(&cluster, 1, "SET k v"), Reply::ok());
+    let before = incarnation(&cluster, 1);
+    terminate(&mut cluster, &ALL);
+    start(&mut cluster, &[1]);
+    until("it listens", || Resp::try_connect(&cluster.resp(1)));
+    let (code, output) = verb(&cluster, &["stop"], 1);
+    assert_eq!(code, 0, "{output}");
+    terminate(&mut cluster, &[1]);
+    start(&mut cluster, &ALL);
+    assert_eq!((ask(&cluster, 1, "GET k"), incarnation(&cluster, 1)), (Reply::bulk("v"), before));
+}
+
+#[test]
 fn a_node_that_is_starting_gives_no_permanent_error() {
     let mut cluster = Cluster::start(&Shape::three().core(&[2]).partitions(2).cpus(&[2, 1, 1]));
     retry_cli(&cluster, 1, "partition split 0 --wait");
@@ -157,6 +175,9 @@ fn a_node_that_is_starting_gives_no_permanent_error() {
         let reply = send(line);
         assert!(reply.is_error("UNAVAILABLE"), "{line}: {reply:?}");
     }
+    let options = ClientOptions { request_timeout: Duration::from_millis(200), ..cluster.client(1) };
+    let quorums = Client::connect(options).expect("it listens").quorum_config();
+    assert!(quorums.is_err(), "{quorums:?} is only what its file says");
     start(&mut cluster, &[2, 3]);
     until("all are served", || {
         let replies = lines.map(&mut send);

@@ -527,7 +527,7 @@ proptest! {
         prop_assert_eq!(parser.parse(&bytes, Trust::Authenticated), Parsed::Complete { consumed: bytes.len() });
         let context = Context { map: SlotMap::new(groups).unwrap(), wall_now_ns, random };
         let mut parts = Parts::default();
-        let Ok(plan) = spec.plan( parser.args(&bytes), &context, &mut parts) else { return Ok(()) };
+        let Ok(plan) = spec.plan(parser.args(&bytes), &context, &mut parts) else { return Ok(()) };
         prop_assert_eq!(plan == Plan::Elsewhere, parts.is_empty());
         let is_single = matches!(plan, Plan::EveryGroup { .. } | Plan::AnyGroup { .. });
         prop_assert!(!is_single || parts.len() == 1);

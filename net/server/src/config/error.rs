@@ -552,7 +552,7 @@ impl std::error::Error for ConfigErrors {}
 /// Maximum number of errors reported: about one screenful.
 pub(crate) const ERRORS_MAX: usize = 50;
 
-const _: () = assert!(CPUS_MAX < PORT_DISTANCE as usize, "a node and its CPUs' doors fit between two base ports");
+const _: () = assert!(CPUS_MAX < PORT_DISTANCE as usize, "a node and its CPUs' listeners fit between two base ports");
 
 fn hint_for_section(nearest: Option<&str>) -> String {
     match nearest {

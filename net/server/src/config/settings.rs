@@ -523,7 +523,7 @@ impl ListenSettings {
     /// For the admin listener, or if the port overflows. Validation rules that out only for this node's CPUs.
     #[must_use]
     pub fn of_cpu(&self, listener: ListenerName, cpu: CpuId) -> SocketAddr {
-        assert!(listener.is_per_cpu(), "CPUs have no {} door of their own", listener.name());
+        assert!(listener.is_per_cpu(), "CPUs have no {} listener of their own", listener.name());
         let base = self.base(listener);
         let port = base.port().checked_add(cpu.0).and_then(|port| port.checked_add(1));
         SocketAddr::new(base.ip(), port.expect("the check leaves room for every CPU above the base port"))

@@ -321,6 +321,9 @@ fn serve(shard: &mut Shard, front: &mut Front, origin: Origin, (about, unwrapped
         } else if let Some(command) = QuorumCommand::of(command)
             && !matches!(command, QuorumCommand::Get { .. } | QuorumCommand::Set { .. })
         {
+            if let Err(starting) = front.env.check_started() {
+                return front.deliver(origin, &Failed::refused(Code::Unavailable, starting.to_string()).into());
+            }
             return queries::administer_quorums(shard, front, origin, command);
         } else {
             return shard.submit(front, origin, &task);

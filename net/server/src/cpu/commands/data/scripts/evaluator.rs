@@ -49,7 +49,7 @@ const NO_SLOT: &str = "ERR KEYS and SCAN in a script see one slot; declare a key
 
 thread_local! {
     static SCRATCH: RefCell<Scratch> = RefCell::new(Scratch {
-parts: Parts::default(),
+        parts: Parts::default(),
         prefixer: Prefixer::default(),
         answers: Vec::new(),
         callers: HashMap::new(),
