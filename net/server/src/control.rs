@@ -288,6 +288,7 @@ impl Control {
                 let internal = operations
                     .take_announcement(env)
                     .or_else(|| operations.take_password(env))
+                    .or_else(|| registration.take_key(env))
                     .or_else(|| self.upgrade.take_step())
                     .or_else(|| operations.take_zone(env))
                     .or_else(|| operations.take_machine_step(env))

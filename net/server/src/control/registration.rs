@@ -51,6 +51,8 @@ pub(crate) struct Registration {
     manifest: Option<Manifest>,
     /// The pages of a restored backup's core keys that are still to be sent.
     backup_pages: Option<std::vec::IntoIter<Operation>>,
+    /// Whether the last of the manifest's core keys has been sent.
+    is_key_in_flight: bool,
     /// Whether the core may have seen `nonce`.
     has_asked: bool,
 }
@@ -193,7 +195,7 @@ impl Registration {
                 groups.restore(&maps);
                 heir = Some(Heir { is_same_incarnation: previous == replica, start: starts });
                 let stamp = if mode.is_some() { stamp } else { manifest.stamp };
-                manifest = Manifest { stamp, starts, maps, ..manifest };
+                manifest = Manifest { stamp, starts, maps, core_keys: found.pending_core_keys(), ..manifest };
             }
             (Some(found), None) if found.is_backup() => {
                 return env.shared.fail(FailureKind::Rejected, format!("{}: {FOREIGN_BACKUP}", found.path().display()));
@@ -256,6 +258,19 @@ impl Registration {
         let is_sender = env.shared.upgrade.is_supported() && core.voter().is_some_and(Core::is_leader);
         let keys = &self.found.as_ref().filter(|found| is_sender && found.is_backup())?.manifest().core_keys;
         self.backup_pages.get_or_insert_with(|| restore_operations(keys).into_iter()).next()
+    }
+
+    /// Drops the [pending core key](Found::pending_core_keys) that was sent last, and returns the operation that stores the next one
+    /// unless it exists. No operation may be in flight.
+    pub(super) fn take_key(&mut self, env: &Env) -> Option<Operation> {
+        let manifest = self.manifest.as_mut().filter(|manifest| !manifest.core_keys.is_empty())?;
+        if std::mem::replace(&mut self.is_key_in_flight, true) {
+            manifest.core_keys.pop();
+        }
+        if manifest.core_keys.is_empty() {
+            save(env, manifest);
+        }
+        manifest.core_keys.last().cloned().map(|(key, value)| Operation::Set { key, value, version: Some(0) })
     }
 }
 

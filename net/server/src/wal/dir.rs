@@ -270,6 +270,14 @@ impl Found {
         matches!(self.manifest.saved, Saved::Backup { .. })
     }
 
+    /// Returns the keys of a backup that the core may lack although the groups are formed. A cluster that was restored at feature
+    /// version 2 copied them while it served. Any later one has them before it forms its groups.
+    pub(crate) fn pending_core_keys(&self) -> Vec<(String, Vec<u8>)> {
+        let is_of_version_2 = |nonce: u64| FeatureVersion::of_nonce(nonce).number() <= 2;
+        let is_founded_from_pages = self.is_backup() && !self.manifest.next_nonce.is_some_and(is_of_version_2);
+        if is_founded_from_pages { Vec::new() } else { self.manifest.core_keys.clone() }
+    }
+
     /// Makes sure that the logs are never loaded again. Rejected ones stay until the next stop.
     pub(crate) fn invalidate(&self, is_accepted: bool) -> io::Result<()> {
         let manifest = self.path.join(manifest::NAME);

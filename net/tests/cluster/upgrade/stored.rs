@@ -5,6 +5,7 @@ use std::path::Path;
 
 use flate2::read::GzDecoder;
 use quorate_engine::feed::Cursor;
+use quorate_server::wal::manifest::{self, Manifest};
 
 use super::records::{Release, VERSION_3, VERSION_4, VERSION_5, VERSION_6, assert_fixture, next_cursor};
 use super::{ALL, LATEST, PREVIOUS, cli, kill_and_start, large_keys, machines, wait_for_version};
@@ -148,6 +149,10 @@ fn restore_backup(release: Release) {
     }
 }
 
+fn manifest_of(cluster: &Cluster, node: u16) -> Manifest {
+    manifest::load(&saved(cluster, node)).expect("the node has saved data")
+}
+
 #[test]
 fn core_stores_of_version_1_open_whole_with_a_node_missing() {
     let mut cluster = Cluster::launch(&Shape::three().partitions(2).set_text("cluster", "id", "fixture"), &[false; 3]);
@@ -181,6 +186,18 @@ fn a_crash_of_version_2_resumes_whole() {
         kill_and_start(&mut cluster);
         assert_version_2_is_whole(&cluster, 1);
         assert_eq!(field(&ask(&cluster, 1, "EVENT.CONFIG feed"), "lag"), Reply::Int(5000));
+    }
+}
+
+#[test]
+fn a_restore_at_version_2_that_crashed_gets_the_rest_of_its_core_keys() {
+    let mut cluster = with_disks_of_version_2("cluster", "sync");
+    let keys = ["first", "venue", "last"].map(|key| (key.to_owned(), b"restored".to_vec()));
+    manifest::store(&saved(&cluster, 1), &Manifest { core_keys: keys.to_vec(), ..manifest_of(&cluster, 1) }).unwrap();
+    start(&mut cluster, &ALL);
+    until("all keys are copied", || manifest_of(&cluster, 1).core_keys.is_empty().then_some(()));
+    for (key, value) in [("first", "restored\n"), ("venue", "Köln\n"), ("last", "restored\n")] {
+        assert!(until("the core answers", || cli(&cluster, 1, &["core", "get", key]).ok()).starts_with(value), "{key}");
     }
 }
 
