@@ -250,7 +250,7 @@ impl Control {
         core.try_resume(env, net);
         core.follow_voters(env, net, self.membership.members().voters());
         net.redial(env, self.membership.members());
-        self.upgrade.tick(env, net, core, &mut self.registration);
+        self.upgrade.tick(env, net, core);
         self.registration.tick(env, net, core, &self.upgrade);
         if self.heartbeats.tick(env, net, core, own) {
             self.topology.record_heartbeat();

@@ -648,6 +648,6 @@ fn load_control(
     let voters = record.as_ref().map(|record| &record.cluster.directory.voters[..]);
     let core = open_core(&facts, birth, voters)?;
     let random = if facts.settings.sink().is_some() { nonce | NONCE_HAS_SINK } else { nonce & !NONCE_HAS_SINK };
-    let registration = Registration::new(random, saved)?;
+    let registration = Registration::new(random, saved);
     Ok(Control::new(facts, shared, core, (registration, record), outbox))
 }

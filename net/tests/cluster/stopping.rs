@@ -234,12 +234,17 @@ fn data_that_was_not_mounted_at_one_start_is_used_at_the_next() {
 
 #[test]
 fn a_copy_that_was_made_while_the_node_waited_for_the_core_is_refused_later() {
-    let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(2));
+    // A voter knows the feature version, so it claims its data although the core has no majority.
+    let mut cluster = Cluster::start(&Shape::three().core(&[1, 2, 3]).partitions(2));
     let copy = cluster.folder().join("copy");
     ask(&cluster, 3, "SET k old");
     terminate(&mut cluster, &[1, 2, 3]);
     start(&mut cluster, &[3]);
     until("it listens", || cluster.try_status(3));
+    let manifest = saved(&cluster, 3).join("manifest");
+    until("it has claimed its data", || {
+        fs::read_to_string(&manifest).ok().filter(|it| !it.contains("\"next_nonce\":null"))
+    });
     terminate(&mut cluster, &[3]);
     copy_dir(&saved(&cluster, 3), &copy);
     start(&mut cluster, &[1, 2, 3]);

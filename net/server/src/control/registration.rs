@@ -39,6 +39,7 @@ const OUTDATED: &str = "the saved data is out of date, and this node starts empt
 pub(crate) struct Registration {
     /// Identifies this process to the core.
     nonce: u64,
+    /// Present once the saved data is claimed.
     resumption: Option<Resumption>,
     retry_at: Instant,
     replica: Option<ReplicaId>,
@@ -53,16 +54,11 @@ pub(crate) struct Registration {
     backup_pages: Option<std::vec::IntoIter<Operation>>,
     /// Whether the last of the manifest's core keys has been sent.
     is_key_in_flight: bool,
-    /// Whether the core may have seen `nonce`.
-    has_asked: bool,
 }
 
 impl Registration {
-    /// Claims the saved data, if there is any.
-    pub(crate) fn new(random: u64, mut found: Option<Found>) -> Result<Self, LoadError> {
-        let resumption = found.as_mut().map(|found| found.claim(random)).transpose()?;
-        let nonce = resumption.map_or(FeatureVersion::LATEST.nonce(random), |resumption| resumption.new);
-        Ok(Self { nonce, resumption, found, ..Self::default() })
+    pub(crate) fn new(random: u64, found: Option<Found>) -> Self {
+        Self { nonce: FeatureVersion::LATEST.nonce(random), found, ..Self::default() }
     }
 
     pub(super) fn replica(&self) -> Option<ReplicaId> {
@@ -102,20 +98,25 @@ impl Registration {
 
     pub(super) fn tick(&mut self, env: &Env, net: &mut Network, core: &mut LocalCore, upgrade: &Upgrade) {
         if self.wake_at(core, upgrade).is_some_and(|at| at <= env.now) {
-            // An interrupted start of an earlier release may have left its nonce with the saved data.
-            (self.nonce, self.has_asked) = (renew(self.nonce, env.shared.feature_version()), true);
-            self.resumption.iter_mut().for_each(|resumption| resumption.new = self.nonce);
             self.retry_at = env.now.saturating_add(RETRY_EVERY);
+            if let Err(error) = self.claim() {
+                return env.shared.fail(FailureKind::Storage, error.to_string());
+            }
+            // An interrupted start of an earlier release may have left its nonce with the saved data.
+            self.nonce = renew(self.nonce, env.shared.feature_version());
+            self.resumption.iter_mut().for_each(|resumption| resumption.new = self.nonce);
             let is_cache = !env.facts.settings.node().cache.is_empty();
             core.submit(env, net, ToCore::Register { nonce: self.nonce, is_cache, resumption: self.resumption });
         }
     }
 
-    /// Leaves the saved data to an earlier release, which would otherwise register with this build's nonce.
-    pub(super) fn withdraw(&mut self) {
-        if let Some(Err(error)) = self.found.as_mut().filter(|_| !self.has_asked).map(Found::withdraw_claim) {
-            tracing::warn!(%error, "cannot update the manifest in node.data_dir");
+    /// Claims the saved data, once. Until then an earlier release can use it: afterwards that would register with this build's nonce.
+    fn claim(&mut self) -> Result<(), LoadError> {
+        if let (Some(found), None) = (&mut self.found, self.resumption) {
+            let resumption = found.claim(self.nonce)?;
+            (self.nonce, self.resumption) = (resumption.new, Some(resumption));
         }
+        Ok(())
     }
 
     /// Handles a reply of the core. Returns whether it is the first for this process.

@@ -15,7 +15,6 @@ use super::env::Env;
 use super::local_core::LocalCore;
 use super::messages::FromCore;
 use super::network::Network;
-use super::registration::Registration;
 use crate::context::failure::FailureKind;
 use crate::context::greeting::Rejection;
 
@@ -49,16 +48,13 @@ impl Upgrade {
     }
 
     /// Raises the version of an outdated cluster, or stops this node because an earlier release still runs there.
-    pub(super) fn tick(&mut self, env: &Env, net: &mut Network, core: &mut LocalCore, registration: &mut Registration) {
+    pub(super) fn tick(&mut self, env: &Env, net: &mut Network, core: &mut LocalCore) {
         if env.shared.security.has_refused_old_release() {
             self.startup.record_old_build();
         }
         match self.startup.step(env.now) {
             Some(Step::Raise) => core.drive(env, net, |core| core.raise_version(env.now)),
-            Some(Step::Exit(why)) => {
-                registration.withdraw();
-                env.shared.fail(FailureKind::Rejected, why.to_string());
-            }
+            Some(Step::Exit(why)) => env.shared.fail(FailureKind::Rejected, why.to_string()),
             None => {}
         }
     }

@@ -49,8 +49,6 @@ pub struct Found {
     manifest: Manifest,
     /// Whether a CPU has dropped a damaged batch. Relaxed: it is read after all CPUs have reported through a channel.
     is_damaged: Arc<AtomicBool>,
-    /// Whether this process has drawn the manifest's `next_nonce`.
-    is_own_claim: bool,
 }
 
 pub(crate) fn path_of(facts: &Facts) -> PathBuf {
@@ -68,7 +66,7 @@ impl WalDir {
         let mut dir = Self { path: path.to_owned(), lock: None };
         let manifest = dir.lock().map_err(WalError::from).and_then(|()| manifest::load(path));
         let manifest = manifest.map_err(|error| LoadError::new(path, path, &error))?;
-        Ok((dir, Found { path: path.to_owned(), manifest, is_damaged: Arc::default(), is_own_claim: false }))
+        Ok((dir, Found { path: path.to_owned(), manifest, is_damaged: Arc::default() }))
     }
 
     pub fn path(&self) -> &Path {
@@ -106,7 +104,7 @@ impl WalDir {
             let remedy = format!("correct the configuration, or delete {} and restore again", self.path.display());
             return Err(LoadError { path, problem, remedy });
         }
-        Ok(Some(Found { path: self.path.clone(), manifest, is_damaged: Arc::default(), is_own_claim: false }))
+        Ok(Some(Found { path: self.path.clone(), manifest, is_damaged: Arc::default() }))
     }
 
     /// Creates the directory, and keeps other processes out of it until this one ends.
@@ -244,25 +242,14 @@ impl Found {
 
     /// Returns what to ask of the core. The nonce is stored first, so that a restart before the answer asks the same, while a copy of
     /// the directory that was made before does not.
-    pub(crate) fn claim(&mut self, random: u64) -> Result<Resumption, LoadError> {
-        self.manifest.saved = self.saved();
-        self.is_own_claim = self.manifest.next_nonce.is_none();
-        let new = *self.manifest.next_nonce.get_or_insert(FeatureVersion::LATEST.nonce(random));
-        if self.is_own_claim {
-            self.manifest.starts += 1;
-            let stored = manifest::store(&self.path, &self.manifest);
-            stored.map_err(|error| self.error(&self.path.join(manifest::NAME), &error.into()))?;
-        }
+    pub(crate) fn claim(&mut self, nonce: u64) -> Result<Resumption, LoadError> {
+        let new = self.manifest.next_nonce.unwrap_or(nonce);
+        let starts = self.manifest.starts + u32::from(self.manifest.next_nonce.is_none());
+        let claimed = Manifest { saved: self.saved(), next_nonce: Some(new), starts, ..self.manifest.clone() };
+        let stored = manifest::store(&self.path, &claimed);
+        stored.map_err(|error| self.error(&self.path.join(manifest::NAME), &error.into()))?;
+        self.manifest = claimed;
         Ok(Resumption { run: self.manifest.run, old: self.manifest.nonce, new, saved: self.manifest.saved })
-    }
-
-    /// Takes back a claim that the core has never seen.
-    pub(crate) fn withdraw_claim(&mut self) -> io::Result<()> {
-        if !std::mem::take(&mut self.is_own_claim) {
-            return Ok(());
-        }
-        (self.manifest.next_nonce, self.manifest.starts) = (None, self.manifest.starts - 1);
-        manifest::store(&self.path, &self.manifest)
     }
 
     /// Whether a founder of a new cluster has restored them from a backup.

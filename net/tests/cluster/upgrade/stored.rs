@@ -281,3 +281,19 @@ fn a_backup_of_version_6_is_restored_whole() {
 fn a_crash_of_version_6_in_async_mode_continues_from_its_disks() {
     accept_loss(VERSION_6);
 }
+
+#[test]
+fn a_start_that_never_learns_the_version_leaves_the_saved_data_as_it_was() {
+    let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(4).cpus(&[1, 1, 2]));
+    ask(&cluster, 3, "SET key kept");
+    let before = incarnation(&cluster, 3);
+    terminate(&mut cluster, &ALL);
+    let path = saved(&cluster, 3).join(manifest::NAME);
+    let written = fs::read_to_string(&path).unwrap();
+    start(&mut cluster, &[3]);
+    until("it listens", || cluster.try_status(3));
+    cluster.node_mut(3).kill();
+    assert_eq!(fs::read_to_string(&path).unwrap(), written);
+    start(&mut cluster, &ALL);
+    assert_eq!((ask(&cluster, 3, "GET key"), incarnation(&cluster, 3)), (Reply::bulk("kept"), before));
+}
