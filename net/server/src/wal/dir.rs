@@ -49,6 +49,8 @@ pub struct Found {
     manifest: Manifest,
     /// Whether a CPU has dropped a damaged batch. Relaxed: it is read after all CPUs have reported through a channel.
     is_damaged: Arc<AtomicBool>,
+    /// The logs that have been rewritten for another number of CPUs. The stored manifest names them until the claim.
+    superseded: Vec<PathBuf>,
 }
 
 pub(crate) fn path_of(facts: &Facts) -> PathBuf {
@@ -66,7 +68,7 @@ impl WalDir {
         let mut dir = Self { path: path.to_owned(), lock: None };
         let manifest = dir.lock().map_err(WalError::from).and_then(|()| manifest::load(path));
         let manifest = manifest.map_err(|error| LoadError::new(path, path, &error))?;
-        Ok((dir, Found { path: path.to_owned(), manifest, is_damaged: Arc::default() }))
+        Ok((dir, Found { path: path.to_owned(), manifest, is_damaged: Arc::default(), superseded: Vec::new() }))
     }
 
     pub fn path(&self) -> &Path {
@@ -104,7 +106,7 @@ impl WalDir {
             let remedy = format!("correct the configuration, or delete {} and restore again", self.path.display());
             return Err(LoadError { path, problem, remedy });
         }
-        Ok(Some(Found { path: self.path.clone(), manifest, is_damaged: Arc::default() }))
+        Ok(Some(Found { path: self.path.clone(), manifest, is_damaged: Arc::default(), superseded: Vec::new() }))
     }
 
     /// Creates the directory, and keeps other processes out of it until this one ends.
@@ -132,19 +134,25 @@ impl WalDir {
     /// Makes logs count that are complete and synced, and removes all others.
     pub fn commit(&self, manifest: &Manifest) -> io::Result<()> {
         manifest::store(&self.path, manifest)?;
-        let is_own = |path: &PathBuf| has_stamp(path, manifest.stamp);
-        let stale = logs(&self.path).filter(|path| !is_own(path)).chain([self.path.join(REJECTED)]);
-        stale.for_each(|path| drop(fs::remove_file(path)));
+        self.remove_all_but(manifest.stamp);
         Ok(())
     }
 
-    /// Rewrites logs for another number of CPUs.
+    fn remove_all_but(&self, stamp: u64) {
+        let stale = logs(&self.path).filter(|path| !has_stamp(path, stamp)).chain([self.path.join(REJECTED)]);
+        stale.for_each(|path| drop(fs::remove_file(path)));
+    }
+
+    /// Rewrites logs for another number of CPUs. The new ones count only from [`Found::claim`] on.
     pub(crate) fn regroup(&self, found: &mut Found, facts: &Facts, stamp: u64) -> Result<(), LoadError> {
         tracing::info!(
             from = found.manifest.cpus,
             to = facts.cpu_count,
             "rewriting the saved data for the number of CPUs"
         );
+        // Each start that is refused leaves a copy.
+        self.remove_all_but(found.manifest.stamp);
+        found.superseded = logs(&self.path).filter(|path| has_stamp(path, found.manifest.stamp)).collect();
         let mut ends = Vec::new();
         for cpu in (0..facts.cpu_count).map(CpuId) {
             let mut engine = Engine::new(facts.engine.clone(), found.manifest.run, facts.groups_on(cpu));
@@ -156,7 +164,7 @@ impl WalDir {
         }
         found.manifest =
             Manifest { cpus: facts.cpu_count, stamp, ends, saved: found.saved(), ..found.manifest.clone() };
-        self.commit(&found.manifest).map_err(|error| found.error(&self.path, &error.into()))
+        Ok(())
     }
 }
 
@@ -249,6 +257,7 @@ impl Found {
         let stored = manifest::store(&self.path, &claimed);
         stored.map_err(|error| self.error(&self.path.join(manifest::NAME), &error.into()))?;
         self.manifest = claimed;
+        remove_in_background(std::mem::take(&mut self.superseded));
         Ok(Resumption { run: self.manifest.run, old: self.manifest.nonce, new, saved: self.manifest.saved })
     }
 
@@ -271,9 +280,7 @@ impl Found {
         if is_accepted { fs::remove_file(manifest) } else { fs::rename(manifest, self.path.join(REJECTED)) }?;
         sync_dir(&self.path)?;
         if is_accepted {
-            // That can take seconds. What is left goes at the next stop.
-            let files: Vec<PathBuf> = logs(&self.path).filter(|path| has_stamp(path, self.manifest.stamp)).collect();
-            drop(crate::scheduler::spawn("unlink", move || files.iter().try_for_each(fs::remove_file)));
+            remove_in_background(logs(&self.path).filter(|path| has_stamp(path, self.manifest.stamp)).collect());
         }
         Ok(())
     }
@@ -310,6 +317,13 @@ impl LoadError {
 fn logs(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     paths.filter(|path| path.extension().is_some_and(|extension| extension == EXTENSION))
+}
+
+/// Removing logs can take seconds. What is left goes at the next stop.
+fn remove_in_background(files: Vec<PathBuf>) {
+    if !files.is_empty() {
+        drop(crate::scheduler::spawn("unlink", move || files.iter().try_for_each(fs::remove_file)));
+    }
 }
 
 fn has_stamp(path: &Path, stamp: u64) -> bool {

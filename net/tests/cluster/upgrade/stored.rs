@@ -290,10 +290,12 @@ fn a_start_that_never_learns_the_version_leaves_the_saved_data_as_it_was() {
     terminate(&mut cluster, &ALL);
     let path = saved(&cluster, 3).join(manifest::NAME);
     let written = fs::read_to_string(&path).unwrap();
-    start(&mut cluster, &[3]);
-    until("it listens", || cluster.try_status(3));
-    cluster.node_mut(3).kill();
-    assert_eq!(fs::read_to_string(&path).unwrap(), written);
+    for cpus in ["node.cpus=2", "node.cpus=1"] {
+        cluster.node_mut(3).start_with(&["--set", cpus]);
+        until("it listens", || cluster.try_status(3));
+        cluster.node_mut(3).kill();
+        assert_eq!(fs::read_to_string(&path).unwrap(), written, "{cpus}");
+    }
     start(&mut cluster, &ALL);
     assert_eq!((ask(&cluster, 3, "GET key"), incarnation(&cluster, 3)), (Reply::bulk("kept"), before));
 }
