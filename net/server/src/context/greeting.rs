@@ -4,7 +4,7 @@
 //! rejection, from which a node without one learns it. A client is told the identity, and checks it itself.
 
 use quorate_client::wire::{AddressList, Hello, Reject, RejectCode, Role, Welcome};
-use quorate_engine::control::founding::ClusterIdentity;
+use quorate_engine::control::founding::{ClusterIdentity, Founding};
 use quorate_engine::ids::{CpuId, Incarnation, NodeId, ReplicaId};
 use quorate_resp::session::Password;
 
@@ -12,6 +12,9 @@ use super::Shared;
 use super::facts::Facts;
 use super::members::Members;
 use crate::io::transport::{ConnId, Outbox};
+
+/// Precedes the listener's [`Founding`], as JSON, at the end of a rejection's text.
+const FOUNDING_MARK: &str = "; its core is ";
 
 /// What a listener is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -231,6 +234,18 @@ fn identity_rejection(
         }
     };
     Some((code, [hello.identity, ours].map(ClusterIdentity::to_bits), text))
+}
+
+/// Adds the listener's founding to the rejection of a node that knows no identity, so that it can recognize its cluster by the stores.
+pub(crate) fn with_founding((code, [theirs, ours], text): Rejection, founding: Option<Founding>) -> Rejection {
+    let founding = founding.filter(|_| code == RejectCode::WrongCluster && theirs == 0 && ours != 0);
+    let suffix = founding.map(|it| format!("{FOUNDING_MARK}{}", crate::json::to_string(&it))).unwrap_or_default();
+    (code, [theirs, ours], format!("{text}{suffix}"))
+}
+
+/// Returns what [`with_founding`] has added.
+pub(crate) fn founding_of(reject: &Reject<'_>) -> Option<Founding> {
+    serde_json::from_slice(reject.text.split_once(FOUNDING_MARK)?.1.as_bytes()).ok()
 }
 
 /// Any member may become a leader, and one that lacks PostgreSQL would acknowledge writes without storing them.

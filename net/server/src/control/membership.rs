@@ -143,10 +143,15 @@ impl Membership {
             .is_some_and(|own| own.identity().is_none() && Some(own.expected_identity()) == core.identity())
     }
 
-    /// Returns the identity that the cluster of this node's store or data gets at its upgrade, if it has either.
-    fn expected_identity(&self, core: &LocalCore) -> Option<ClusterIdentity> {
+    /// Returns the founding of the cluster of this node's store or data, if it has either.
+    pub(super) fn known_founding(&self, core: &LocalCore) -> Option<Founding> {
         let voting = core.voter().map(|voter| Founding::of(voter.core_config(), voter.state()));
-        voting.as_ref().or(self.founding()).or(self.stored.as_ref()).map(Founding::expected_identity)
+        voting.or_else(|| self.founding().or(self.stored.as_ref()).cloned())
+    }
+
+    /// Returns the identity that this cluster gets at its upgrade, unless its core changes before.
+    fn expected_identity(&self, core: &LocalCore) -> Option<ClusterIdentity> {
+        self.known_founding(core).as_ref().map(Founding::expected_identity)
     }
 
     /// Prepares the check of a handshake: a member that has missed the end of the upgrade adopts its cluster's identity. Halts a lone
@@ -166,8 +171,20 @@ impl Membership {
         }
     }
 
-    /// Handles the identity with which the address of a voter has rejected this node.
-    pub(super) fn handle_identity(&mut self, env: &Env, core: &LocalCore, node: NodeId, found: ClusterIdentity) {
+    /// Handles the identity and the founding with which the address of a voter has rejected this node. A node without an identity
+    /// may have missed a change of the core before the upgrade, so it also compares the stores.
+    pub(super) fn handle_identity(
+        &mut self,
+        env: &Env,
+        core: &LocalCore,
+        node: NodeId,
+        found: ClusterIdentity,
+        theirs: Option<Founding>,
+    ) {
+        let unidentified = self.known_founding(core).filter(|own| own.identity().or(env.shared.identity()).is_none());
+        if unidentified.zip(theirs).is_some_and(|(own, theirs)| own.accepts(&theirs)) {
+            return adopt(env, found);
+        }
         let own = env.shared.identity().or_else(|| self.expected_identity(core));
         let Some(own) = own.filter(|own| *own != found) else { return adopt(env, found) };
         if self.displaced.insert(node) {

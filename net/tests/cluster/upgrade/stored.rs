@@ -6,6 +6,7 @@ use std::path::Path;
 use flate2::read::GzDecoder;
 use quorate_engine::feed::Cursor;
 use quorate_server::wal::manifest::{self, Manifest};
+use serde_json::{Value, json};
 
 use super::records::{Release, VERSION_3, VERSION_4, VERSION_5, VERSION_6, assert_fixture, next_cursor};
 use super::{ALL, LATEST, PREVIOUS, cli, kill_and_start, large_keys, machines, wait_for_version};
@@ -13,6 +14,7 @@ use crate::admin::wait_until_ready;
 use crate::backup::recreate;
 use crate::daemons::{Cluster, Shape, until};
 use crate::leases::{field, text};
+use crate::operator::wait_for_log;
 use crate::resp::Reply;
 use crate::stopping::{ask, incarnation, saved, start, terminate, unpack};
 
@@ -297,5 +299,26 @@ fn a_start_that_never_learns_the_version_leaves_the_saved_data_as_it_was() {
         assert_eq!(fs::read_to_string(&path).unwrap(), written, "{cpus}");
     }
     start(&mut cluster, &ALL);
+    assert_eq!((ask(&cluster, 3, "GET key"), incarnation(&cluster, 3)), (Reply::bulk("kept"), before));
+}
+
+#[test]
+fn a_node_without_an_identity_recognizes_a_changed_core_by_its_stores() {
+    let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(2));
+    ask(&cluster, 3, "SET key kept");
+    let before = incarnation(&cluster, 3);
+    terminate(&mut cluster, &[3]);
+    let written = manifest_of(&cluster, 3);
+    let store = serde_json::to_value(&written.founding).unwrap()["stores"][0].as_u64().unwrap();
+    let start_knowing = |cluster: &mut Cluster, founding: Value| {
+        let founding = serde_json::from_value(founding).unwrap();
+        manifest::store(&saved(cluster, 3), &Manifest { founding, ..written.clone() }).unwrap();
+        start(cluster, &[3]);
+    };
+    start_knowing(&mut cluster, json!({"era": 1, "stores": [1]}));
+    wait_for_log(&cluster, 3, "a node of another cluster of this name answers");
+    cluster.node_mut(3).kill();
+    // The core has since lost a voter.
+    start_knowing(&mut cluster, json!({"era": 0, "stores": [store, 2]}));
     assert_eq!((ask(&cluster, 3, "GET key"), incarnation(&cluster, 3)), (Reply::bulk("kept"), before));
 }

@@ -61,6 +61,7 @@ impl Control {
                     &hello,
                     ListenerKind::Control,
                 )
+                .map(|rejection| greeting::with_founding(rejection, self.membership.known_founding(core)))
                 .or_else(|| greeting::check_certificate(net.outbox(), conn, &hello))
                 .or_else(|| self.upgrade.take_rejection(hello.node))
                 .map_or(Ok(()), Err)?;

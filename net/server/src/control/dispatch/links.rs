@@ -71,7 +71,7 @@ impl Control {
                 if reject.code == RejectCode::WrongCluster
                     && let Some(identity) = ClusterIdentity::from_bits(reject.ours) =>
             {
-                self.membership.handle_identity(env, core, node, identity);
+                self.membership.handle_identity(env, core, node, identity, greeting::founding_of(&reject));
             }
             Body::Reject(reject) if reject.code == RejectCode::NotRegistered => {
                 tracing::debug!(node = node.0, text = reject.text, "a core node is not ready for connections");
