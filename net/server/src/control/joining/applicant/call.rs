@@ -22,6 +22,8 @@ use crate::io::transport::{
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Where several methods of authentication are allowed, each failure moves on to the next.
 const METHODS: usize = 4;
+/// What an earlier release says in a cluster that nodes cannot join.
+const NEEDS_VERSION_3: &str = "joining needs feature version 3";
 
 pub(super) struct Accepted {
     pub(super) node: Option<NodeId>,
@@ -131,12 +133,16 @@ fn interpret(ending: Ending, step: Step) -> Result<Accepted, Failure> {
         Ending::Reply(_, Reply::Accepted { node, settings, cluster }) if node.is_some() || step == Step::Inquire => {
             return Ok(Accepted { node, settings, cluster: *cluster });
         }
+        // An earlier release answers so at version 1, but also while it starts.
+        Ending::Reply(_, Reply::Later(why)) if why.contains(NEEDS_VERSION_3) => {
+            Failure::Transient(format!("{why}; if this lasts, {}", TooOld(1)))
+        }
         Ending::Reply(_, Reply::Later(why)) => Failure::Transient(why),
         Ending::Rejected(RejectCode::WrongCluster, ..) => {
             Failure::Final(format!("this is not its listen.peer, or {}", TooOld("1 or 2")))
         }
         // The refusal of a later release in a cluster that has never been finalized beyond version 2.
-        Ending::Reply(_, Reply::Refused(why)) if why.starts_with("joining needs feature version 3") => {
+        Ending::Reply(_, Reply::Refused(why)) if why.starts_with(NEEDS_VERSION_3) => {
             Failure::Final(TooOld(2).to_string())
         }
         Ending::Reply(_, Reply::Refused(why)) | Ending::Rejected(.., why) => Failure::Final(why),
@@ -207,5 +213,22 @@ impl Handler for Exchange<'_> {
 
     fn outbox(&mut self) -> &mut Outbox {
         &mut self.outbox
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_that_may_be_at_version_1_is_retried_with_the_step_to_take() {
+        let explain = |why: &str| match interpret(Ending::Reply(None, Reply::Later(why.to_owned())), Step::Inquire) {
+            Err(Failure::Transient(text)) => text,
+            Ok(_) | Err(Failure::Final(_)) => panic!("it is not retried"),
+        };
+        let old =
+            "the cluster is not ready; if it is being upgraded: joining needs feature version 3; upgrade every node";
+        assert!(explain(old).ends_with(&TooOld(1).to_string()));
+        assert_eq!(explain("the cluster is not ready"), "the cluster is not ready");
     }
 }
