@@ -250,7 +250,7 @@ impl Control {
         core.try_resume(env, net);
         core.follow_voters(env, net, self.membership.members().voters());
         net.redial(env, self.membership.members());
-        self.upgrade.tick(env, net, core, &mut self.registration);
+        self.upgrade.tick(env, net, core);
         self.registration.tick(env, net, core, &self.upgrade);
         if self.heartbeats.tick(env, net, core, own) {
             self.topology.record_heartbeat();
@@ -288,6 +288,7 @@ impl Control {
                 let internal = operations
                     .take_announcement(env)
                     .or_else(|| operations.take_password(env))
+                    .or_else(|| registration.take_key(env))
                     .or_else(|| self.upgrade.take_step())
                     .or_else(|| operations.take_zone(env))
                     .or_else(|| operations.take_machine_step(env))

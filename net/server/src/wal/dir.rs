@@ -49,8 +49,8 @@ pub struct Found {
     manifest: Manifest,
     /// Whether a CPU has dropped a damaged batch. Relaxed: it is read after all CPUs have reported through a channel.
     is_damaged: Arc<AtomicBool>,
-    /// Whether this process has drawn the manifest's `next_nonce`.
-    is_own_claim: bool,
+    /// The logs that have been rewritten for another number of CPUs. The stored manifest names them until the claim.
+    superseded: Vec<PathBuf>,
 }
 
 pub(crate) fn path_of(facts: &Facts) -> PathBuf {
@@ -68,7 +68,7 @@ impl WalDir {
         let mut dir = Self { path: path.to_owned(), lock: None };
         let manifest = dir.lock().map_err(WalError::from).and_then(|()| manifest::load(path));
         let manifest = manifest.map_err(|error| LoadError::new(path, path, &error))?;
-        Ok((dir, Found { path: path.to_owned(), manifest, is_damaged: Arc::default(), is_own_claim: false }))
+        Ok((dir, Found { path: path.to_owned(), manifest, is_damaged: Arc::default(), superseded: Vec::new() }))
     }
 
     pub fn path(&self) -> &Path {
@@ -106,7 +106,7 @@ impl WalDir {
             let remedy = format!("correct the configuration, or delete {} and restore again", self.path.display());
             return Err(LoadError { path, problem, remedy });
         }
-        Ok(Some(Found { path: self.path.clone(), manifest, is_damaged: Arc::default(), is_own_claim: false }))
+        Ok(Some(Found { path: self.path.clone(), manifest, is_damaged: Arc::default(), superseded: Vec::new() }))
     }
 
     /// Creates the directory, and keeps other processes out of it until this one ends.
@@ -134,19 +134,25 @@ impl WalDir {
     /// Makes logs count that are complete and synced, and removes all others.
     pub fn commit(&self, manifest: &Manifest) -> io::Result<()> {
         manifest::store(&self.path, manifest)?;
-        let is_own = |path: &PathBuf| has_stamp(path, manifest.stamp);
-        let stale = logs(&self.path).filter(|path| !is_own(path)).chain([self.path.join(REJECTED)]);
-        stale.for_each(|path| drop(fs::remove_file(path)));
+        self.remove_all_but(manifest.stamp);
         Ok(())
     }
 
-    /// Rewrites logs for another number of CPUs.
+    fn remove_all_but(&self, stamp: u64) {
+        let stale = logs(&self.path).filter(|path| !has_stamp(path, stamp)).chain([self.path.join(REJECTED)]);
+        stale.for_each(|path| drop(fs::remove_file(path)));
+    }
+
+    /// Rewrites logs for another number of CPUs. The new ones count only from [`Found::claim`] on.
     pub(crate) fn regroup(&self, found: &mut Found, facts: &Facts, stamp: u64) -> Result<(), LoadError> {
         tracing::info!(
             from = found.manifest.cpus,
             to = facts.cpu_count,
             "rewriting the saved data for the number of CPUs"
         );
+        // Each start that is refused leaves a copy.
+        self.remove_all_but(found.manifest.stamp);
+        found.superseded = logs(&self.path).filter(|path| has_stamp(path, found.manifest.stamp)).collect();
         let mut ends = Vec::new();
         for cpu in (0..facts.cpu_count).map(CpuId) {
             let mut engine = Engine::new(facts.engine.clone(), found.manifest.run, facts.groups_on(cpu));
@@ -158,7 +164,7 @@ impl WalDir {
         }
         found.manifest =
             Manifest { cpus: facts.cpu_count, stamp, ends, saved: found.saved(), ..found.manifest.clone() };
-        self.commit(&found.manifest).map_err(|error| found.error(&self.path, &error.into()))
+        Ok(())
     }
 }
 
@@ -244,30 +250,28 @@ impl Found {
 
     /// Returns what to ask of the core. The nonce is stored first, so that a restart before the answer asks the same, while a copy of
     /// the directory that was made before does not.
-    pub(crate) fn claim(&mut self, random: u64) -> Result<Resumption, LoadError> {
-        self.manifest.saved = self.saved();
-        self.is_own_claim = self.manifest.next_nonce.is_none();
-        let new = *self.manifest.next_nonce.get_or_insert(FeatureVersion::LATEST.nonce(random));
-        if self.is_own_claim {
-            self.manifest.starts += 1;
-            let stored = manifest::store(&self.path, &self.manifest);
-            stored.map_err(|error| self.error(&self.path.join(manifest::NAME), &error.into()))?;
-        }
+    pub(crate) fn claim(&mut self, nonce: u64) -> Result<Resumption, LoadError> {
+        let new = self.manifest.next_nonce.unwrap_or(nonce);
+        let starts = self.manifest.starts + u32::from(self.manifest.next_nonce.is_none());
+        let claimed = Manifest { saved: self.saved(), next_nonce: Some(new), starts, ..self.manifest.clone() };
+        let stored = manifest::store(&self.path, &claimed);
+        stored.map_err(|error| self.error(&self.path.join(manifest::NAME), &error.into()))?;
+        self.manifest = claimed;
+        remove_in_background(std::mem::take(&mut self.superseded));
         Ok(Resumption { run: self.manifest.run, old: self.manifest.nonce, new, saved: self.manifest.saved })
-    }
-
-    /// Takes back a claim that the core has never seen.
-    pub(crate) fn withdraw_claim(&mut self) -> io::Result<()> {
-        if !std::mem::take(&mut self.is_own_claim) {
-            return Ok(());
-        }
-        (self.manifest.next_nonce, self.manifest.starts) = (None, self.manifest.starts - 1);
-        manifest::store(&self.path, &self.manifest)
     }
 
     /// Whether a founder of a new cluster has restored them from a backup.
     pub(crate) fn is_backup(&self) -> bool {
         matches!(self.manifest.saved, Saved::Backup { .. })
+    }
+
+    /// Returns the keys of a backup that the core may lack although the groups are formed. A cluster that was restored at feature
+    /// version 2 copied them while it served. Any later one has them before it forms its groups.
+    pub(crate) fn pending_core_keys(&self) -> Vec<(String, Vec<u8>)> {
+        let is_of_version_2 = |nonce: u64| FeatureVersion::of_nonce(nonce).number() <= 2;
+        let is_founded_from_pages = self.is_backup() && !self.manifest.next_nonce.is_some_and(is_of_version_2);
+        if is_founded_from_pages { Vec::new() } else { self.manifest.core_keys.clone() }
     }
 
     /// Makes sure that the logs are never loaded again. Rejected ones stay until the next stop.
@@ -276,9 +280,7 @@ impl Found {
         if is_accepted { fs::remove_file(manifest) } else { fs::rename(manifest, self.path.join(REJECTED)) }?;
         sync_dir(&self.path)?;
         if is_accepted {
-            // That can take seconds. What is left goes at the next stop.
-            let files: Vec<PathBuf> = logs(&self.path).filter(|path| has_stamp(path, self.manifest.stamp)).collect();
-            drop(crate::scheduler::spawn("unlink", move || files.iter().try_for_each(fs::remove_file)));
+            remove_in_background(logs(&self.path).filter(|path| has_stamp(path, self.manifest.stamp)).collect());
         }
         Ok(())
     }
@@ -315,6 +317,13 @@ impl LoadError {
 fn logs(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     paths.filter(|path| path.extension().is_some_and(|extension| extension == EXTENSION))
+}
+
+/// Removing logs can take seconds. What is left goes at the next stop.
+fn remove_in_background(files: Vec<PathBuf>) {
+    if !files.is_empty() {
+        drop(crate::scheduler::spawn("unlink", move || files.iter().try_for_each(fs::remove_file)));
+    }
 }
 
 fn has_stamp(path: &Path, stamp: u64) -> bool {

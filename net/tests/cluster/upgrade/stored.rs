@@ -5,6 +5,8 @@ use std::path::Path;
 
 use flate2::read::GzDecoder;
 use quorate_engine::feed::Cursor;
+use quorate_server::wal::manifest::{self, Manifest};
+use serde_json::{Value, json};
 
 use super::records::{Release, VERSION_3, VERSION_4, VERSION_5, VERSION_6, assert_fixture, next_cursor};
 use super::{ALL, LATEST, PREVIOUS, cli, kill_and_start, large_keys, machines, wait_for_version};
@@ -12,6 +14,7 @@ use crate::admin::wait_until_ready;
 use crate::backup::recreate;
 use crate::daemons::{Cluster, Shape, until};
 use crate::leases::{field, text};
+use crate::operator::wait_for_log;
 use crate::resp::Reply;
 use crate::stopping::{ask, incarnation, saved, start, terminate, unpack};
 
@@ -148,6 +151,10 @@ fn restore_backup(release: Release) {
     }
 }
 
+fn manifest_of(cluster: &Cluster, node: u16) -> Manifest {
+    manifest::load(&saved(cluster, node)).expect("the node has saved data")
+}
+
 #[test]
 fn core_stores_of_version_1_open_whole_with_a_node_missing() {
     let mut cluster = Cluster::launch(&Shape::three().partitions(2).set_text("cluster", "id", "fixture"), &[false; 3]);
@@ -181,6 +188,18 @@ fn a_crash_of_version_2_resumes_whole() {
         kill_and_start(&mut cluster);
         assert_version_2_is_whole(&cluster, 1);
         assert_eq!(field(&ask(&cluster, 1, "EVENT.CONFIG feed"), "lag"), Reply::Int(5000));
+    }
+}
+
+#[test]
+fn a_restore_at_version_2_that_crashed_gets_the_rest_of_its_core_keys() {
+    let mut cluster = with_disks_of_version_2("cluster", "sync");
+    let keys = ["first", "venue", "last"].map(|key| (key.to_owned(), b"restored".to_vec()));
+    manifest::store(&saved(&cluster, 1), &Manifest { core_keys: keys.to_vec(), ..manifest_of(&cluster, 1) }).unwrap();
+    start(&mut cluster, &ALL);
+    until("all keys are copied", || manifest_of(&cluster, 1).core_keys.is_empty().then_some(()));
+    for (key, value) in [("first", "restored\n"), ("venue", "Köln\n"), ("last", "restored\n")] {
+        assert!(until("the core answers", || cli(&cluster, 1, &["core", "get", key]).ok()).starts_with(value), "{key}");
     }
 }
 
@@ -263,4 +282,43 @@ fn a_backup_of_version_6_is_restored_whole() {
 #[test]
 fn a_crash_of_version_6_in_async_mode_continues_from_its_disks() {
     accept_loss(VERSION_6);
+}
+
+#[test]
+fn a_start_that_never_learns_the_version_leaves_the_saved_data_as_it_was() {
+    let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(4).cpus(&[1, 1, 2]));
+    ask(&cluster, 3, "SET key kept");
+    let before = incarnation(&cluster, 3);
+    terminate(&mut cluster, &ALL);
+    let path = saved(&cluster, 3).join(manifest::NAME);
+    let written = fs::read_to_string(&path).unwrap();
+    for cpus in ["node.cpus=2", "node.cpus=1"] {
+        cluster.node_mut(3).start_with(&["--set", cpus]);
+        until("it listens", || cluster.try_status(3));
+        cluster.node_mut(3).kill();
+        assert_eq!(fs::read_to_string(&path).unwrap(), written, "{cpus}");
+    }
+    start(&mut cluster, &ALL);
+    assert_eq!((ask(&cluster, 3, "GET key"), incarnation(&cluster, 3)), (Reply::bulk("kept"), before));
+}
+
+#[test]
+fn a_node_without_an_identity_recognizes_a_changed_core_by_its_stores() {
+    let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(2));
+    ask(&cluster, 3, "SET key kept");
+    let before = incarnation(&cluster, 3);
+    terminate(&mut cluster, &[3]);
+    let written = manifest_of(&cluster, 3);
+    let store = serde_json::to_value(&written.founding).unwrap()["stores"][0].as_u64().unwrap();
+    let start_knowing = |cluster: &mut Cluster, founding: Value| {
+        let founding = serde_json::from_value(founding).unwrap();
+        manifest::store(&saved(cluster, 3), &Manifest { founding, ..written.clone() }).unwrap();
+        start(cluster, &[3]);
+    };
+    start_knowing(&mut cluster, json!({"era": 1, "stores": [1]}));
+    wait_for_log(&cluster, 3, "a node of another cluster of this name answers");
+    cluster.node_mut(3).kill();
+    // The core has since lost a voter.
+    start_knowing(&mut cluster, json!({"era": 0, "stores": [store, 2]}));
+    assert_eq!((ask(&cluster, 3, "GET key"), incarnation(&cluster, 3)), (Reply::bulk("kept"), before));
 }
