@@ -167,7 +167,6 @@ impl Clients {
     fn read_clock(&mut self, key: &[u8]) -> LogTime {
         let answer = self.ask(key, &lane::open_session(key));
         let Some((Answer::Bulk(name), _)) = Answer::read(&answer) else { panic!("{}", answer.escape_ascii()) };
-        assert!(lane::offers_order(name), "the cluster has no positions");
         LogTime(session_of(name).expect("a session's name begins with its time") * 1_000_000)
     }
 

@@ -10,8 +10,7 @@
 //! # Invariants
 //! - O1. A record lasts until the latest deadline of the positions that it has admitted. A client's deadlines never fall, so an
 //!   earlier write cannot outlive the record of a later one.
-//! - O2. A client sends a position only after an [offer](super::application::lane::offers_order), because older releases reject
-//!   its envelope.
+//! - O2. A leader offers positions in the name of a session, because clients of the previous release use them only then.
 //! - O3. A write that waits for a database has its turn when it is proposed. Later writes of its client that do not wait are early
 //!   until it is settled.
 //!

@@ -193,7 +193,7 @@ mod tests {
     /// A node that answers each write with the next fault, and with `OK` after the last.
     struct Script<'a> {
         faults: &'a [Fault],
-        writes: Vec<Vec<u8>>,
+        ids: Vec<Vec<u8>>,
     }
 
     impl Script<'_> {
@@ -204,8 +204,8 @@ mod tests {
             if request.command.op == Op::SessionTime {
                 return head.encode_with(out, about, |answer| answer.bulk(b"1000-7"));
             }
-            self.writes.push(request.encoded.to_vec());
-            let (certainty, code) = match self.faults.get(self.writes.len() - 1) {
+            self.ids.push(Carried::read(&request.command).unwrap().0.request.unwrap().to_vec());
+            let (certainty, code) = match self.faults.get(self.ids.len() - 1) {
                 None => return head.encode_with(out, about, |answer| answer.ok()),
                 Some(Fault::Answer(text)) => return head.encode_with(out, about, |answer| answer.error(text)),
                 Some(Fault::Refused(code)) => (Certainty::Never, *code),
@@ -308,7 +308,7 @@ mod tests {
             (&[Refused(OutOfMemory)], refused(OutOfMemory)),
             (&[Refused(TooLarge)], refused(TooLarge)),
             (&[Refused(CrossSlot)], refused(CrossSlot)),
-            (&[Refused(NoQuorum), Refused(NotBuilt)], refused(NotBuilt)),
+            (&[Refused(NoQuorum), Refused(NotBuilt), Refused(NotBuilt)], refused(NotBuilt)),
             (&[Unknown(Unavailable)], Some(RequestError::Unknown(UnknownCause::Node(Unavailable)))),
             (&[Unknown(LeaderLost), Refused(OutOfMemory)], unknown.clone()),
             (&[Unknown(LeaderLost), Answer("FORGOTTEN")], unknown),
@@ -317,7 +317,7 @@ mod tests {
         ];
         for (faults, expected) in table {
             for client in ["blocking", "tokio", "handle"] {
-                let mut script = Script { faults, writes: Vec::new() };
+                let mut script = Script { faults, ids: Vec::new() };
                 let ended = match client {
                     "blocking" => script.serve_connection(with_blocking),
                     "tokio" => script.serve_connection(with_tokio),
@@ -325,7 +325,11 @@ mod tests {
                 };
                 assert_eq!(ended.err(), expected, "{client}: {faults:?}");
                 let attempts = faults.len() + usize::from(expected.is_none());
-                assert_eq!(script.writes, vec![script.writes[0].clone(); attempts], "{client}: {faults:?}");
+                assert_eq!(script.ids.len(), attempts, "{client}: {faults:?}");
+                // After this refusal a client tries an id without a lane.
+                let renewed = faults.iter().position(|fault| matches!(fault, Refused(NotBuilt)));
+                let same = &script.ids[..renewed.map_or(attempts, |at| at + 1)];
+                assert!(same.iter().all(|id| *id == same[0]), "{client}: {faults:?}");
             }
         }
     }

@@ -9,8 +9,7 @@
 //!
 //! # Invariants
 //! - L1. A record lasts until the latest deadline of the requests that it has replaced, so none of them executes again.
-//! - L2. A client sends such an id only after an [offer](is_offered). A leader of an older release would append it, and replicas of
-//!   different releases would then disagree on whether it executes.
+//! - L2. A leader offers lanes in the name of a session, because clients of the previous release use them only then.
 //! - L3. A client abandons a lane unless its write succeeds. That write may still be waiting for a database, and must not be
 //!   overtaken.
 
@@ -47,19 +46,6 @@ pub fn open_session(key: &[u8]) -> Command<'_> {
 /// [`ORDER_OFFERED`] or less offers positions too.
 pub(crate) fn session_suffix(command: &Command<'_>, group: i64) -> i64 {
     if command.value == WANTED { ORDER_OFFERED - group } else { group }
-}
-
-/// Whether the reply to [`open_session`] says that the cluster has lanes.
-#[must_use]
-pub fn is_offered(session: &[u8]) -> bool {
-    session.windows(2).any(|pair| pair == b".-")
-}
-
-/// Whether the name of a session shows that writes may have a [position](crate::machine::order).
-#[must_use]
-pub fn offers_order(session: &[u8]) -> bool {
-    let suffix = str::from_utf8(session).ok().and_then(|name| name.split_once('.')?.1.parse::<i64>().ok());
-    suffix.is_some_and(|suffix| suffix <= ORDER_OFFERED)
 }
 
 #[cfg(test)]
@@ -134,8 +120,8 @@ mod tests {
                 let mut reply = Vec::new();
                 Replica::new().state.apply(ENTRY, Slot(0), LogTime(0), &command, &mut AnswerSink::into(&mut reply));
                 let Some((Answer::Bulk(session), _)) = Answer::read(&reply) else { panic!("{reply:?}") };
-                assert_eq!(is_offered(session), expected);
-                assert_eq!(offers_order(session), expected);
+                let suffix: i64 = str::from_utf8(session).unwrap().split_once('.').unwrap().1.parse().unwrap();
+                assert_eq!(suffix <= ORDER_OFFERED, expected);
             }
         }
     }

@@ -220,7 +220,7 @@ fn the_handshake_gives_the_first_estimate_and_a_backlog_keeps_a_link_up() {
     monitor.set_nodes([me, other].into_iter());
     monitor.record_handshake(other, distance);
     monitor.record_round_trip(other, distance * 5);
-    monitor.record_traffic(other);
+    monitor.peers.get_mut(&other).unwrap().heard = Heard::Echo;
     monitor.end_interval(monitor.wake_at(), 0);
     assert_eq!(monitor.take_topology().unwrap().round_trip(me, other), Some(distance));
     for _ in 0..20 {

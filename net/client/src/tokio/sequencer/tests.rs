@@ -31,6 +31,13 @@ const WRITES: u32 = 150;
 /// The first two share a slot, and so an order.
 const KEYS: [&[u8]; 3] = [b"{a}", b"{a}other", b"b"];
 
+/// Whether the client may read the clock of a partition, without which a write gets neither an id nor a position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Clocks {
+    Readable,
+    Denied,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Faults {
     None,
@@ -59,8 +66,7 @@ impl Caller for Rc<Record> {
 struct World {
     random: fastrand::Rng,
     faults: Faults,
-    /// A write that names its group has no position.
-    named_group: Option<GroupId>,
+    clocks: Clocks,
     now: Instant,
     sequencer: Sequencer<Rc<Record>>,
     window: Window,
@@ -106,12 +112,12 @@ fn slots() -> SlotMap {
 }
 
 impl World {
-    fn run(seed: u64, faults: Faults, named_group: Option<GroupId>) -> Self {
+    fn run(seed: u64, faults: Faults, clocks: Clocks) -> Self {
         let state = State::new(slots().slots_of(GroupId(0)));
         let mut world = Self {
             random: fastrand::Rng::with_seed(seed),
             faults,
-            named_group,
+            clocks,
             now: Instant(1),
             sequencer: Sequencer::new(RequestIds::new(slots(), TIMEOUT, [[1; 16], [2; 16]]), WINDOW),
             window: Window::new(WINDOW),
@@ -145,9 +151,8 @@ impl World {
         let kind = self.random.u8(..4);
         let command = if kind == 0 { Carried { fence: None, request: id.as_deref() }.around(&bytes) } else { append };
         let timeout = if self.faults == Faults::All && self.random.u8(..10) == 0 { TIMEOUT / 20 } else { TIMEOUT };
-        let options = WriteOptions { has_ids: kind != 1, fence: None };
-        let submission = Submission { group: self.named_group, ..Submission::new(command) };
-        let write = Write::of(&submission, options, self.now.saturating_add(timeout), TIMEOUT).unwrap();
+        let options = WriteOptions { has_ids: kind != 1 && self.clocks == Clocks::Readable, fence: None };
+        let write = Write::of(&Submission::new(command), options, self.now.saturating_add(timeout), TIMEOUT).unwrap();
         let record = Rc::new(Record { key, ..Record::default() });
         self.records.push(Rc::clone(&record));
         self.sequencer.push(self.now, Box::new(write), record);
@@ -197,6 +202,10 @@ impl World {
         let no_quorum = Outcome::Refused(RefusedBy { code: RefusalCode::NoQuorum, details: [0; 2], text: "NOQUORUM" });
         let unknown = Outcome::Unknown(UnknownCause::Node(RefusalCode::LeaderLost));
         match (self.faults, self.random.u8(..100)) {
+            _ if self.clocks == Clocks::Denied && Command::check(&request).unwrap().op == Op::SessionTime => {
+                let denied = RefusedBy { code: RefusalCode::NotBuilt, details: [0; 2], text: "DENIED" };
+                self.window.complete(number, Outcome::Refused(denied), completions);
+            }
             _ if self.now < self.outage_until => self.window.complete(number, no_quorum, completions),
             (Faults::Refusals | Faults::All, 0..6) => {
                 let pause = |number, attempt| Backoff::default().pause(Duration::ZERO, number, attempt);
@@ -249,7 +258,7 @@ impl World {
 fn writes_stay_in_order_under_all_faults() {
     let mut totals = [0; 3];
     for seed in 0..200 {
-        let world = World::run(seed, Faults::All, None);
+        let world = World::run(seed, Faults::All, Clocks::Readable);
         assert!(world.is_ordered(), "seed {seed}: {:?}", world.group.effects);
         totals.iter_mut().zip(world.check_outcomes(seed)).for_each(|(total, count)| *total += count);
     }
@@ -259,13 +268,13 @@ fn writes_stay_in_order_under_all_faults() {
 
 #[test]
 fn the_same_faults_reorder_writes_that_have_no_positions() {
-    assert!((0..20).any(|seed| !World::run(seed, Faults::All, Some(GroupId(0))).is_ordered()));
+    assert!((0..20).any(|seed| !World::run(seed, Faults::All, Clocks::Denied).is_ordered()));
 }
 
 #[test]
 fn refusals_fail_no_write_that_has_a_position() {
     for seed in 0..20 {
-        let world = World::run(seed, Faults::Refusals, None);
+        let world = World::run(seed, Faults::Refusals, Clocks::Readable);
         assert!(world.is_ordered(), "seed {seed}");
         assert_eq!(world.check_outcomes(seed), [WRITES, 0, 0], "seed {seed}");
     }
@@ -274,7 +283,7 @@ fn refusals_fail_no_write_that_has_a_position() {
 #[test]
 fn refusals_do_not_reorder_writes_that_have_no_positions() {
     for seed in 0..20 {
-        let world = World::run(seed, Faults::Refusals, Some(GroupId(0)));
+        let world = World::run(seed, Faults::Refusals, Clocks::Denied);
         assert!(world.is_ordered(), "seed {seed}");
         let [done, refused, unknown] = world.check_outcomes(seed);
         assert!(done > refused && unknown == 0, "seed {seed}");
@@ -283,7 +292,7 @@ fn refusals_do_not_reorder_writes_that_have_no_positions() {
 
 #[test]
 fn writes_are_pipelined_and_take_one_entry_each() {
-    let world = World::run(0, Faults::None, None);
+    let world = World::run(0, Faults::None, Clocks::Readable);
     assert_eq!(world.check_outcomes(0), [WRITES, 0, 0]);
     assert!(world.in_transit_len_max > KEYS.len(), "{}", world.in_transit_len_max);
     // Each slot may read the clock once.
