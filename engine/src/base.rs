@@ -3,6 +3,7 @@
 pub mod feature;
 pub mod ids;
 pub(crate) mod limits;
+#[doc(hidden)]
 pub mod planted;
 #[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "exported only for tests"))]
 pub mod poison;

@@ -52,7 +52,7 @@ pub struct Config {
     pub memory_bytes_max: usize,
     /// Memory for copies of keys whose groups this node does not hold, in bytes; 0 for none.
     pub cache_bytes: usize,
-    /// Whether changes are reported only once they are coherent ([`Engine::told`](crate::engine::Engine::told)).
+    /// Whether changes are reported only once they are coherent (`Engine::told`).
     /// Otherwise a notified client may still read the old value on another node.
     pub tells_agreed: bool,
     /// Longest key, in bytes.
@@ -248,7 +248,7 @@ impl Config {
 }
 
 impl Settings {
-    /// Sets the application's state machines. They take calls after [`Engine::set_machine_versions`](crate::engine::Engine::set_machine_versions).
+    /// Sets the application's state machines. They take calls after `Engine::set_machine_versions`.
     #[must_use]
     pub fn with_machines(self, machines: Machines) -> Self {
         Self { machines, ..self }

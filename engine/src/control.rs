@@ -21,10 +21,8 @@ pub mod state;
 mod types;
 pub mod upgrade;
 
-#[doc(hidden)]
 pub use self::policy::{balance, long_turns, retries, timing, tolerance};
 pub use self::policy::{detector, planner, rates};
 pub(crate) use self::state::update;
-#[doc(hidden)]
 pub use self::types::{directory, founding, passwords, users, voters};
 pub use self::types::{journal, keyspace, operation, record, roster};

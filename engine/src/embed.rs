@@ -11,7 +11,7 @@
 //! ```
 //!
 //! A write is acknowledged once the leader and one follower have logged it, and all three apply it. Reads go through
-//! the leader and see every previously acknowledged write. The replicas run the same [`Engine`](crate::engine::Engine)
+//! the leader and see every previously acknowledged write. The replicas run the same `Engine`
 //! as the daemon, and every entry is checksummed.
 //!
 //! **An embedded cluster is not durable.** Nothing is written to disk, and all replicas are lost when the process

@@ -18,6 +18,37 @@
 //! # Bounds
 //! All groups share the limits on waiters, data and log memory ([`crate::config::Config`]). Requests beyond them are
 //! refused. When the log is full, the oldest applied segment of any group is freed.
+//!
+//! # Example
+//!
+//! Committing a write in a group of one replica:
+//!
+//! ```
+//! use quorate_engine::config::{Config, Placement};
+//! use quorate_engine::engine::{Engine, Input};
+//! use quorate_engine::ids::{GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
+//! use quorate_engine::machine::command::{Command, Op};
+//! use quorate_engine::output::{Outcome, Output, Token};
+//! use quorate_engine::slots::{SlotMap, slot_of};
+//! use quorate_engine::{Level, Request, time::Instant};
+//!
+//! let (node, group, now) = (NodeId(1), GroupId(0), Instant(0));
+//! let placement = Placement::new(SlotMap::new(1).unwrap(), vec![node], 1, 1).unwrap();
+//! let replica = ReplicaId { node, incarnation: Incarnation(1) };
+//! let first = placement.group(group).with_incarnation(replica.incarnation);
+//! let mut engine = Engine::new(Config::default().build().unwrap(), replica, vec![first]);
+//! engine.end_turn(now).for_each(drop);
+//!
+//! let mut set = Vec::new();
+//! Command { value: b"100.25", ..Command::new(Op::Set, b"px") }.encode_into(&mut set);
+//! let (slot, level, after) = (slot_of(b"px"), Level::Commit, LogIndex(0));
+//! let request = Request { token: Token(7), group, slot, command: &set, level, after };
+//! engine.handle(now, Input::Request(request)).for_each(drop);
+//!
+//! // With more replicas, this turn would return messages to send, and a later one the reply.
+//! let mut outputs = engine.end_turn(now);
+//! assert!(outputs.any(|output| matches!(output, Output::Reply { token: Token(7), outcome: Outcome::Done { .. } })));
+//! ```
 
 mod alarms;
 mod containment;
@@ -71,22 +102,17 @@ use crate::util::flat::FlatMap;
 use crate::util::sync::pool::Pool;
 use crate::util::wheel::Wheel;
 
-#[doc(hidden)]
 pub use crate::group::ContainedPanic;
 pub use crate::group::LogReadError;
-#[doc(hidden)]
 pub use crate::protocol::load::{CpuLoad, GroupLoad};
 use alarms::Alarms;
 use cutover::Retired;
 use deferred::Deferred;
-#[doc(hidden)]
 pub use load::LoadSample;
 use load::Meter;
 pub(crate) use machines::Chores;
-#[doc(hidden)]
 pub use memory::Compaction;
 use positions::Positions;
-#[doc(hidden)]
 pub use prefetch::Upcoming;
 use scrub::Scrub;
 
@@ -328,7 +354,6 @@ impl Engine {
     }
 
     /// Returns the scheduler of the engine's thread.
-    #[doc(hidden)]
     #[inline]
     pub fn scheduler(&mut self) -> &mut Scheduler {
         &mut self.shared.scheduler
@@ -383,7 +408,6 @@ impl Engine {
     }
 
     /// Returns how many requests wait for other replicas.
-    #[doc(hidden)]
     #[must_use]
     pub fn waiter_count(&self) -> usize {
         self.shared.waiting.active_count()
@@ -471,7 +495,6 @@ impl Engine {
     }
 
     /// Returns the number of keys of a group that is led here.
-    #[doc(hidden)]
     #[must_use]
     pub fn led_key_count(&self, group: GroupId) -> Option<usize> {
         Some(&self.groups[self.position(group)?]).filter(|group| group.leads()).map(Group::key_count)

@@ -25,21 +25,17 @@ mod values;
 
 pub use cursor::Cursor;
 pub use page::Event;
-#[doc(hidden)]
-pub use page::{Page, Query};
-#[doc(hidden)]
-pub use quiet::Quiet;
 pub use read::Start;
 #[doc(hidden)]
-pub use read::{Batch, Options, Read, Step};
-#[doc(hidden)]
-pub use replica::answer;
-#[doc(hidden)]
-pub use request::Request;
-#[doc(hidden)]
-pub use route::{Contacts, Finding, Hop, Route};
-#[doc(hidden)]
-pub use shared::{Delivery, RESCAN_EVERY, SharedReads, Work};
+pub use {
+    page::{Page, Query},
+    quiet::Quiet,
+    read::{Batch, Options, Read, Step},
+    replica::answer,
+    request::Request,
+    route::{Contacts, Finding, Hop, Route},
+    shared::{Delivery, RESCAN_EVERY, SharedReads, Work},
+};
 
 /// The largest value that an event carries, in bytes.
 pub const VALUE_BYTES_MAX: usize = 4096;

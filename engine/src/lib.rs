@@ -1,68 +1,54 @@
 //! The replication protocol and state machine of Quorate, without I/O.
 //!
-//! An [`Engine`](engine::Engine) holds the replicas of one CPU. It has no clock, socket, file, thread or randomness: its
-//! host passes in each input with the current time, and performs the outputs. The daemon, the embedded cluster and the
-//! simulator are three such hosts.
+//! Use this crate to build commands and read their answers, to write a state machine, or to run a cluster inside one
+//! process. Use the `quorate` crate for a client or a networked node.
 //!
-//! Most programs need no host of their own. Use the `quorate` crate for a client or a networked node, or the `embed`
-//! module for a cluster inside one process.
+//! The engine itself has no clock, socket, file, thread or randomness: its host passes in each input with the current
+//! time, and performs the outputs. The daemon, the in-process cluster and the simulator are three such hosts. What only
+//! they use is hidden from these pages, and is not a stable API.
 //!
 //! # Example
 //!
-//! Committing a write in a group of one replica:
+//! Building a transaction, which a client or a handle then submits like any other command:
 //!
 //! ```
-//! use quorate_engine::config::{Config, Placement};
-//! use quorate_engine::engine::{Engine, Input};
-//! use quorate_engine::ids::{GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 //! use quorate_engine::machine::command::{Command, Op};
-//! use quorate_engine::output::{Outcome, Output, Token};
-//! use quorate_engine::slots::{SlotMap, slot_of};
-//! use quorate_engine::{Level, Request, time::Instant};
+//! use quorate_engine::machine::extension::transaction::Transaction;
 //!
-//! let (node, group, now) = (NodeId(1), GroupId(0), Instant(0));
-//! let placement = Placement::new(SlotMap::new(1).unwrap(), vec![node], 1, 1).unwrap();
-//! let replica = ReplicaId { node, incarnation: Incarnation(1) };
-//! let first = placement.group(group).with_incarnation(replica.incarnation);
-//! let mut engine = Engine::new(Config::default().build().unwrap(), replica, vec![first]);
-//! engine.end_turn(now).for_each(drop);
-//!
-//! let mut set = Vec::new();
-//! Command { value: b"100.25", ..Command::new(Op::Set, b"px") }.encode_into(&mut set);
-//! let (slot, level, after) = (slot_of(b"px"), Level::Commit, LogIndex(0));
-//! let request = Request { token: Token(7), group, slot, command: &set, level, after };
-//! engine.handle(now, Input::Request(request)).for_each(drop);
-//!
-//! // With more replicas, this turn would return messages to send, and a later one the reply.
-//! let mut outputs = engine.end_turn(now);
-//! assert!(outputs.any(|output| matches!(output, Output::Reply { token: Token(7), outcome: Outcome::Done { .. } })));
+//! let mut transaction = Transaction::default();
+//! transaction.push(&Command { value: b"100.25", ..Command::new(Op::Set, b"{ACME}:px") });
+//! transaction.push(&Command { number: 1, ..Command::new(Op::Increment, b"{ACME}:ticks") });
+//! let encoded = transaction.build();
+//! assert!(encoded.command().is_transaction());
 //! ```
 //!
 //! # Modules
 //!
 //! | Purpose | Modules |
 //! |---|---|
-//! | Drive an engine | [`engine`], [`output`], [`message`], [`config`] |
-//! | Build commands, read replies, or add a state machine | [`machine`] |
-//! | Choose leaders and members | [`control`] |
-//! | Other consistency levels | [`quorum`], [`versions`], [`cache`] |
-//! | Follow committed writes | [`feed`], [`changes`], [`sink`] |
-//! | Basic types | [`ids`], [`slots`], [`time`], [`feature`](mod@feature) |
-//! | Building blocks | [`log`], [`entry`], [`replication`], [`waiting`], [`wheel`], [`sync`] |
+//! | Run a cluster inside one process | `embed`, with [`config`] for its limits, [`output`] for its refusals and [`sync::lines`] for its readers |
+//! | Build commands and read their answers | [`machine::command`], [`machine::answer`], [`machine::extension`] |
+//! | Write and test a state machine | [`machine::custom`], `testing::machine` |
+//! | Use the delay buffer | [`machine::events`] |
+//! | Other consistency levels | [`quorum`], [`versions`] |
+//! | Follow committed writes | [`feed`], [`changes`] |
+//! | Basic types | [`ids`], [`slots`], [`time`] |
 //!
 //! # Feature flags
 //!
 //! - `embed`: three replicas on two threads of the calling process.
-//! - `testing`: the simulator, the model checker's model and the linearizability checker.
+//! - `testing`: the check of state machines, the simulator, the model checker's model and the linearizability checker.
 //! - `history`: the linearizability checker alone. Unlike `testing`, it adds no commands or faults to the engine.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
 mod base;
 pub mod config;
+#[doc(hidden)]
 pub mod control;
 #[cfg(feature = "embed")]
 pub mod embed;
+#[doc(hidden)]
 pub mod engine;
 pub mod feed;
 mod group;
@@ -75,26 +61,28 @@ mod storage;
 pub mod testing;
 /// The part of `testing` that needs no hooks in the engine.
 #[cfg(all(feature = "history", not(feature = "testing")))]
+#[doc(hidden)]
 pub mod testing {
     pub mod history;
 }
 mod util;
 
 #[cfg(feature = "testing")]
+#[doc(hidden)]
 pub use base::poison;
+pub use base::{ids, slots, time};
+pub use group::{GroupState, GroupStatus, MemberStatus, Standing, changes, output};
+pub use shard::versions;
+pub use util::sync;
 #[doc(hidden)]
-pub use base::scheduler;
-pub use base::{feature, ids, planted, slots, time};
-pub use group::{GroupState, GroupStatus, Level, MemberStatus, Request, Standing};
-pub use group::{cache, changes, output, replication, waiting};
-pub use protocol::{entry, message};
-#[doc(hidden)]
-pub use protocol::{memory, partition, topology, wall_clock};
-#[doc(hidden)]
-pub use shard::router;
-#[doc(hidden)]
-pub use shard::wal;
-pub use shard::{sink, versions};
+pub use {
+    base::{feature, planted, scheduler},
+    group::{Level, Request, cache, replication, waiting},
+    protocol::{entry, memory, message, partition, topology, wall_clock},
+    shard::{router, sink, wal},
+    storage::{archive, log},
+    util::{cold, flat, id_map::IdHasher, unaligned::Unaligned, wheel},
+};
 
 /// The request path that the daemon and the simulator share. Not a stable API.
 #[doc(hidden)]
@@ -105,14 +93,3 @@ pub mod serving {
         SinkMode, Source, Tracker, Unwritable, incarnation_names, is_panic,
     };
 }
-
-#[doc(hidden)]
-pub use storage::archive;
-pub use storage::log;
-#[doc(hidden)]
-pub use util::id_map::IdHasher;
-#[doc(hidden)]
-pub use util::unaligned::Unaligned;
-#[doc(hidden)]
-pub use util::{cold, flat};
-pub use util::{sync, wheel};

@@ -4,9 +4,11 @@
 //! modules here see no clock but the logged time of the entry they apply.
 
 pub mod answer;
+#[doc(hidden)]
 pub mod automaton;
 #[doc(hidden)]
 pub mod caller;
+#[doc(hidden)]
 pub mod carried;
 pub(crate) mod classified;
 pub mod command;
@@ -22,16 +24,21 @@ pub(crate) mod idempotency;
 pub(crate) mod keys;
 pub(crate) mod leases;
 mod legacy;
+#[doc(hidden)]
 pub mod listing;
+#[doc(hidden)]
 pub mod pending;
+#[doc(hidden)]
 pub mod proposed;
 pub(crate) mod publication;
 pub(crate) mod read_through;
 pub(crate) mod receipts;
+#[doc(hidden)]
 pub mod snapshot;
 
 pub(crate) mod module;
 mod registry;
+#[doc(hidden)]
 pub mod state;
 mod table;
 pub(crate) mod versions;
@@ -39,10 +46,9 @@ pub(crate) mod versions;
 pub mod watches;
 
 pub(crate) use descriptor::growth;
-pub use idempotency::{application, request, source};
 #[doc(hidden)]
-pub use idempotency::{floor, order, scope};
+pub use idempotency::{application, floor, order, request, scope, source};
 #[doc(hidden)]
-pub use keys::collections;
-pub use keys::{kv, scrub, stats, stored, strings};
+pub use keys::{collections, kv, scrub, stats, stored, strings};
+#[doc(hidden)]
 pub use leases::{lease, renewals, staged};

@@ -3,15 +3,12 @@
 pub mod comparison;
 pub mod entry;
 pub(crate) mod load;
-#[doc(hidden)]
 pub mod memory;
 pub mod message;
-#[doc(hidden)]
 pub mod partition;
 pub mod quorum;
 pub(crate) mod quorum_config;
 pub(crate) mod serial;
 #[doc(hidden)]
 pub mod topology;
-#[doc(hidden)]
 pub mod wall_clock;

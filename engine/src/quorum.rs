@@ -6,7 +6,7 @@
 //! or fewer copies than the commit rule does.
 //!
 //! This module holds the settings, replies and measurements. The commands are in
-//! [`extension::quorum`](crate::machine::extension::quorum), and the leader's rules in `leader::quorums`.
+//! `extension::quorum`, and the leader's rules in `leader::quorums`.
 //!
 //! # Source
 //! `docs/quorums.md`. ReadIndex: D. Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.4.
@@ -16,13 +16,18 @@ pub(crate) mod meter;
 mod policy;
 mod reply;
 
-pub use crate::protocol::quorum_config::{QuorumConfig, QuorumError, ReadOptions, ReadPlan, ReadQuorum, WriteQuorum};
-pub use advisor::{Advice, Advisor, Percentiles};
-pub use meter::{QuorumCounts, Round};
-pub use policy::QuorumPolicy;
+pub use crate::protocol::quorum_config::{QuorumConfig, QuorumError, ReadOptions, ReadQuorum, WriteQuorum};
+pub use advisor::{Advice, Percentiles};
 pub(crate) use policy::{Copies, Goal};
 pub(crate) use reply::Evidence;
 pub use reply::{ConfigStatus, ReadReply, WriteReply, WriteState};
+#[doc(hidden)]
+pub use {
+    crate::protocol::quorum_config::ReadPlan,
+    advisor::Advisor,
+    meter::{QuorumCounts, Round},
+    policy::QuorumPolicy,
+};
 
 /// The channel that reports `key node` when a quorum read has waited for a replica to catch up.
 pub const REPAIR_CHANNEL: &str = "quorum:repair";

@@ -36,6 +36,7 @@ mod resending;
 mod response;
 #[doc(hidden)]
 pub mod router;
+#[doc(hidden)]
 pub mod sink;
 mod tracking;
 mod unwritable;
@@ -222,14 +223,12 @@ impl<O: Copy> Shard<O> {
 
     /// Lets the blocking pops and stream reads of the chosen requesters time out now. One that may be taking an element goes on.
     /// Those without a timeout end unanswered, and are returned with their first slot.
-    #[doc(hidden)]
     #[must_use]
     pub fn unblock(&mut self, host: &mut impl Host<O>, is_chosen: impl Fn(O) -> bool) -> Vec<(O, Slot)> {
         self.pending.blocking.unblock(host, is_chosen)
     }
 
     /// Ends one blocking pop or stream read of a chosen requester, unless it may be taking an element. The host answers it.
-    #[doc(hidden)]
     #[must_use]
     pub fn interrupt(&mut self, host: &mut impl Host<O>, is_chosen: impl Fn(O) -> bool) -> Option<O> {
         self.pending.blocking.interrupt(host, is_chosen)
@@ -327,7 +326,6 @@ impl<O: Copy> Shard<O> {
     }
 
     /// As [`Shard::has_waiters`], without the requests in wait queues. A change of leader refuses those without effect.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_running_requests(&self) -> bool {
         self.engine.waiter_count() > 0 || self.pending.held.len() > 0

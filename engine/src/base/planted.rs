@@ -19,7 +19,6 @@
 //! # Threads
 //! One switch for the process: seeds with different bugs do not run side by side.
 
-#[doc(hidden)]
 pub mod common;
 
 #[cfg(feature = "planted")]
@@ -44,7 +43,6 @@ pub const ADDED: &[u32] = &[
 pub const FULL_FOLLOWER_IGNORED: u32 = 717;
 
 /// Bugs in read leases of varying length. The model finds them.
-#[doc(hidden)]
 pub mod read_lease {
     /// A short grant replaces an earlier one that ends later.
     pub const GRANT_LOWERED: u32 = 116;
@@ -58,7 +56,6 @@ pub mod read_lease {
 }
 
 /// Bugs in the relay of the messages of committed entries. The simulator finds them.
-#[doc(hidden)]
 pub mod messages {
     /// A node asks a new leader for the last entry that it has already had.
     pub const LAST_ENTRY_REPEATED: u32 = 820;
@@ -198,28 +195,21 @@ pub mod coherence {
 
 /// Nothing limits the control work of a recovery: no window, retry budget, batches, back-off or priority for heartbeats. The simulator
 /// finds the takeover storm (`tests/planted.rs`).
-#[doc(hidden)]
 pub const UNDAMPED_RECOVERY: u32 = 1501;
 
 /// A load is logged although its key was written meanwhile. The simulator finds it.
-#[doc(hidden)]
 pub const STALE_LOAD: u32 = 722;
 
 /// A read-through key is evicted before the database has it. The simulator finds it.
-#[doc(hidden)]
 pub const UNWRITTEN_KEY_EVICTED: u32 = 723;
 /// The old voters go on deciding after a change of voters. The model of the core's eras finds it.
-#[doc(hidden)]
 pub const OLD_VOTERS_GO_ON: u32 = 1502;
 /// A leader continues a watch from its last entry instead of from the watcher's. The simulator finds it.
-#[doc(hidden)]
 pub const WATCH_RESUMES_AT_THE_END: u32 = 1503;
 /// The feed continues after the first event that did not fit its page. The simulator finds it.
-#[doc(hidden)]
 pub const FEED_SKIPS_AN_EVENT: u32 = 1504;
 
 /// Bugs of [version vectors](crate::shard::versions).
-#[doc(hidden)]
 pub mod versions {
     /// A restarted node is the same actor, so it reuses dots.
     pub const ACTOR_REUSED: u32 = 39;
@@ -230,7 +220,6 @@ pub mod versions {
 }
 
 /// Bugs of the [router](crate::shard::router). The simulator finds each (`tests/planted.rs`).
-#[doc(hidden)]
 pub mod router {
     /// A forwarded write whose answer is lost is sent again.
     pub const WRITE_RESENT: u32 = 701;
@@ -275,7 +264,6 @@ pub mod router {
 }
 
 /// Bugs of moves between nodes. The simulator finds each (`tests/planted.rs`).
-#[doc(hidden)]
 pub mod moves {
     /// The old replica is freed when its removal begins, with writes that the new one lacks.
     pub const RELEASED_EARLY: u32 = 19;
@@ -348,7 +336,6 @@ pub mod quorum {
 }
 
 /// Bugs of the application's state machines. The simulator finds them.
-#[doc(hidden)]
 pub mod machines {
     /// A timer that is set again also fires at its old deadline.
     pub const REPLACED_TIMER_FIRES: u32 = 1601;
@@ -375,7 +362,6 @@ pub mod machines {
 }
 
 /// Bugs of eviction. The simulator finds each (`tests/planted.rs`).
-#[doc(hidden)]
 pub mod eviction {
     /// Keys are evicted although they match no pattern.
     pub const ANY_KEY: u32 = 719;
@@ -385,7 +371,6 @@ pub mod eviction {
 }
 
 /// Bugs of collections, evaluated requests and blocking pops. The simulator or a scenario finds each (`tests/planted.rs`).
-#[doc(hidden)]
 pub mod collections {
     /// A claim that finds nothing leaves no receipt.
     pub const EMPTY_CLAIM_FORGOTTEN: u32 = 1702;

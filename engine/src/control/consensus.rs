@@ -68,13 +68,11 @@ use std::collections::VecDeque;
 
 use self::backlog::Backlog;
 use self::backoff::Backoff;
-#[doc(hidden)]
 pub use self::buffered::{BatchWriter, BufferedStore};
 pub use self::configuration::{CoreConfig, CoreConfigId, CoreStore, Pledge};
 #[cfg(feature = "testing")]
 pub(crate) use self::contents::Contents;
 pub use self::entry::{Entry, Image};
-#[doc(hidden)]
 pub use self::gate::Durable;
 use self::gate::Gate;
 use self::leading::Leadership;
@@ -297,7 +295,6 @@ impl<S: CoreStore> Core<S> {
     }
 
     /// As [`Self::handle`], but leaves log messages and activations to [`Self::handle_backlog`]. A host uses one or the other.
-    #[doc(hidden)]
     pub fn enqueue(&mut self, now: Instant, input: CoreInput) {
         if let CoreInput::Ask { from, group, ask } = input {
             return self.record_ask(now, from, group, ask);
@@ -306,7 +303,6 @@ impl<S: CoreStore> Core<S> {
     }
 
     /// Handles one queued log message, and proposes the queued activations in one entry.
-    #[doc(hidden)]
     pub fn handle_backlog(&mut self, now: Instant) {
         if let Some(input) = self.backlog.pop() {
             self.handle(now, input);
@@ -316,14 +312,12 @@ impl<S: CoreStore> Core<S> {
     }
 
     /// Whether [`Self::handle_backlog`] has work to do.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_backlog(&self) -> bool {
         !self.backlog.is_empty() || matches!(&self.role, Role::Leader(leadership) if leadership.can_activate())
     }
 
     /// Records a reading of a node's clock.
-    #[doc(hidden)]
     pub fn record_round_trip(&mut self, from: ReplicaId, trip: RoundTrip) {
         self.detector.record_round_trip(from, trip);
     }
@@ -377,14 +371,12 @@ impl<S: CoreStore> Core<S> {
     }
 
     /// Returns the balancer, for its progress.
-    #[doc(hidden)]
     #[must_use]
     pub fn balancer(&self) -> &Balancer {
         &self.balancer
     }
 
     /// Returns the balancer, for its settings and the load of the nodes.
-    #[doc(hidden)]
     pub fn balancer_mut(&mut self) -> &mut Balancer {
         &mut self.balancer
     }
@@ -392,7 +384,6 @@ impl<S: CoreStore> Core<S> {
     // ---- outputs ----
 
     /// Returns the operation that this node must submit to balance the cluster, if it leads the core.
-    #[doc(hidden)]
     pub fn balance_step(&mut self, now: Instant) -> Option<Operation> {
         let state = self.state.as_ref().filter(|_| self.is_leader() && self.hears_majority(now))?;
         if let Role::Leader(leadership) = &self.role {
@@ -502,7 +493,6 @@ impl<S: CoreStore> Core<S> {
     }
 }
 
-#[doc(hidden)]
 impl<S: CoreStore> Core<BufferedStore<S>> {
     /// Goes on with what has waited for the batch in flight, if that has ended. Returns whether it has.
     pub fn poll_store(&mut self, now: Instant) -> bool {

@@ -55,19 +55,14 @@ use crate::protocol::quorum::seal_quorum;
 use crate::quorum::QuorumConfig;
 use crate::util::flat::FlatMap;
 
-#[doc(hidden)]
 pub use self::founding::NONCE_HAS_SINK;
-#[doc(hidden)]
 pub use self::machines::MachineStatus;
 pub use super::types::JUMP;
 pub use super::types::birth::Birth;
 pub use super::types::command::{Activation, Command};
 pub use super::types::record::Planned;
-#[doc(hidden)]
 pub use super::types::refusal::MachineError;
-#[doc(hidden)]
 pub use super::types::reserved::{ActiveVersion, SINK_ORIGIN_KEY, restore_operations};
-#[doc(hidden)]
 pub use super::types::resumption::{Resumption, Saved};
 
 /// The replicated state of the consistent core. The same commands produce the same state on every core node.

@@ -70,7 +70,6 @@ impl Engine {
     }
 
     /// Returns the key statistics of one database at a replica. Unlike [`Engine::peek`], it answers while an entry is half applied.
-    #[doc(hidden)]
     #[must_use]
     pub fn database_stats(&self, group: GroupId, database: Database) -> Option<KeyStats> {
         Some(self.groups[self.position(group)?].database_stats(database))

@@ -27,7 +27,6 @@ impl Engine {
     ///
     /// Cost: a cutover looks once at each slot and record of its sources. A merge also looks at each key with a deadline, unless
     /// its source has the later clock.
-    #[doc(hidden)]
     pub fn handle_group_update(&mut self, now: Instant, group: GroupId, update: &GroupUpdate) -> Outputs<'_> {
         self.shared.outputs.recycle();
         if let Some(map) = update.map.as_ref().filter(|map| self.position(map.newest()).is_none()) {
@@ -41,13 +40,11 @@ impl Engine {
     }
 
     /// Has a leader that has drained for a handover wait for [`Engine::hand_over`].
-    #[doc(hidden)]
     pub fn defer_handovers(&mut self) {
         self.shared.drained.get_or_insert_default();
     }
 
     /// Hands over the groups that have drained and for which the host holds no replies. The engine may have work afterwards.
-    #[doc(hidden)]
     pub fn hand_over(&mut self, now: Instant, is_ready: impl Fn(GroupId) -> bool) -> Outputs<'_> {
         self.shared.outputs.recycle();
         let drained = self.shared.drained.iter_mut().flat_map(|drained| drained.extract_if(|group| is_ready(*group)));
@@ -66,7 +63,6 @@ impl Engine {
     }
 
     /// Returns the groups that have replaced a group, if its log can be read here to the end.
-    #[doc(hidden)]
     #[must_use]
     pub fn successors_of(&self, group: GroupId) -> Option<&[GroupId]> {
         self.readable(group).map(|retired| &retired.successors[..])
@@ -95,7 +91,6 @@ impl Engine {
     }
 
     /// Returns the index behind which the log of a successor begins, if the replica here was seeded from its sources.
-    #[doc(hidden)]
     #[must_use]
     pub fn seeded_at(&self, group: GroupId) -> Option<LogIndex> {
         self.groups[self.position(group)?].seeded_at()

@@ -84,7 +84,6 @@ impl Engine {
     }
 
     /// Says whether the turn that is about to end had no input.
-    #[doc(hidden)]
     #[inline]
     pub fn set_idle(&mut self, is_idle: bool) {
         self.shared.scheduler.set_idle(is_idle);

@@ -19,7 +19,6 @@ const PREFETCHED_KEYS_MAX: usize = 128;
 
 impl Engine {
     /// Sets what runs scripts, and the time that one evaluated request may take.
-    #[doc(hidden)]
     pub fn set_evaluator(&mut self, evaluator: Arc<dyn Evaluator>, script_time: Duration) {
         (*self.shared.evaluations.evaluator, self.shared.evaluations.time) = (Some(evaluator), script_time);
     }

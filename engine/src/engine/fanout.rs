@@ -12,7 +12,6 @@ use crate::protocol::topology::Topology;
 
 impl Engine {
     /// Adapts timeouts, and the choice of prompt followers, to the measured network. A wrong topology only costs time.
-    #[doc(hidden)]
     pub fn set_topology(&mut self, topology: &Topology) {
         let distances = Distances::new(topology, self.shared.me.node);
         self.shared.settings.set_round_trip(distances.longest());
@@ -27,33 +26,28 @@ impl Engine {
 
     /// Records that a node works through a long turn, or that this CPU just has. Leaders then wait longer for responses. A wrong
     /// notice only delays a refusal or a takeover.
-    #[doc(hidden)]
     pub fn record_long_turn(&mut self, now: Instant, node: NodeId) {
         self.shared.links.record_long_turn(node, self.shared.me.node, now);
     }
 
     /// Records that part of a large frame has reached a node, or come from it. Leaders then wait longer for responses, which may be
     /// queued behind that frame. A wrong notice only delays a refusal or a takeover.
-    #[doc(hidden)]
     pub fn record_transfer(&mut self, now: Instant, node: NodeId) {
         self.shared.links.record_transfer(node, now);
     }
 
     /// Records that a node has forwarded a request. It is awake anyway, so it becomes a prompt follower unless another is much faster.
-    #[doc(hidden)]
     #[inline]
     pub fn prefer_follower(&mut self, node: NodeId) {
         self.shared.fanout.prefer(node);
     }
 
     /// Says whether clients of this node follow changes. Leaders then hold nothing back from it.
-    #[doc(hidden)]
     pub fn set_subscribed(&mut self, has_subscribers: bool) {
         self.shared.fanout.set_subscribed(has_subscribers);
     }
 
     /// Records that a node asks for read indexes. Returns the appends that were held back from it, which must precede the reply.
-    #[doc(hidden)]
     pub fn catch_up_reader(&mut self, now: Instant, node: NodeId) -> Option<Outputs<'_>> {
         if !self.shared.fanout.record_reader(node, now) {
             return None;
@@ -68,7 +62,6 @@ impl Engine {
     }
 
     /// Returns how often lazy followers got their batch early, because an acknowledgement was late.
-    #[doc(hidden)]
     #[must_use]
     pub fn hedge_count(&self) -> u64 {
         self.shared.fanout.hedge_count()

@@ -110,7 +110,6 @@ impl LoadSample {
     }
 
     /// Returns the busy share in thousandths, and the requests per second and bytes of each group that is led here.
-    #[doc(hidden)]
     pub fn leader_loads(&self) -> (u64, impl Iterator<Item = (GroupId, u64, u64)>) {
         let per = |count: u128| u64::try_from(count / self.elapsed.as_nanos().max(1)).unwrap_or(u64::MAX);
         let load = move |it: &GroupCounts| (it.group, per(u128::from(it.requests) * 1_000_000_000), it.bytes);
@@ -214,7 +213,6 @@ impl Engine {
     /// The groups are listed as in a [heartbeat](crate::control::detector::Heartbeat::without_quorum).
     ///
     /// Cost: visits only the groups that were unsettled at the last call, or have had a turn since.
-    #[doc(hidden)]
     pub fn review_leaders(&mut self, now: Instant) -> (Vec<GroupId>, bool) {
         if self.shared.disk.is_unfit() {
             self.needs_review.fill(true);
@@ -239,11 +237,9 @@ impl Engine {
     }
 
     /// How often a host measures its load.
-    #[doc(hidden)]
     pub const LOAD_PERIOD: Duration = Duration::from_secs(1);
 
     /// Decides whether the host is [quiet](Self::set_quiet), given that it had work for `busy` of the last `elapsed`.
-    #[doc(hidden)]
     pub fn record_busy_time(&mut self, elapsed: Duration, busy: Duration) {
         self.set_quiet(busy * 100 < elapsed * QUIET_PERCENT);
     }
@@ -252,7 +248,6 @@ impl Engine {
     /// time.
     ///
     /// Cost: one pass over the groups.
-    #[doc(hidden)]
     pub fn sample_load(&mut self, elapsed: Duration, busy: Duration, sample: &mut LoadSample) {
         (sample.elapsed, sample.busy) = (elapsed, busy);
         (sample.used_bytes, sample.memory_max) =

@@ -25,7 +25,6 @@ impl Engine {
     }
 
     /// Declares that the host repairs and freezes no instances. A follower that fails an audit of this leader then stops its own.
-    #[doc(hidden)]
     pub fn disable_chores(&mut self) {
         self.shared.runs_chores = false;
     }
@@ -39,7 +38,6 @@ impl Engine {
     }
 
     /// Counts the frozen instances of the groups that are led here.
-    #[doc(hidden)]
     #[must_use]
     pub fn frozen_instance_count(&self) -> usize {
         let mut counts = InstanceCounts::default();
@@ -50,14 +48,12 @@ impl Engine {
     }
 
     /// Describes the first instance whose state a replica here could not receive or restore, if there is one.
-    #[doc(hidden)]
     #[must_use]
     pub fn instance_without_state(&self) -> Option<String> {
         self.instances().find_map(|(_, instances)| instances.without_state().next())
     }
 
     /// Returns the count of frozen instances, and the versions that the replicas here need.
-    #[doc(hidden)]
     #[must_use]
     pub fn machine_report(&self) -> MachineReport {
         let mut report = MachineReport { frozen: self.frozen_instance_count(), ..MachineReport::default() };

@@ -40,7 +40,6 @@ impl Compaction {
 
 impl Engine {
     /// Records this CPU's share of a node's latest report, or that there is none any more. The node may be this one.
-    #[doc(hidden)]
     pub fn set_memory_pressure(&mut self, node: NodeId, mut pressure: Option<Pressure>) {
         if let Some(pressure) = pressure.as_mut().filter(|_| node != self.shared.me.node) {
             // That node names its own victims. Each of its leaders would free the same bytes again.
@@ -53,14 +52,12 @@ impl Engine {
     }
 
     /// Returns how many bytes the leaders of this CPU should free now.
-    #[doc(hidden)]
     #[must_use]
     pub fn bytes_to_free(&self) -> usize {
         self.shared.bytes_to_free()
     }
 
     /// Whether a replica of this CPU is receiving a snapshot.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_installing_snapshot(&self) -> bool {
         self.shared.memory.snapshot_count > 0
@@ -73,7 +70,6 @@ impl Engine {
     }
 
     /// Takes a slice of compaction, if that is running and the scheduler grants one.
-    #[doc(hidden)]
     pub fn compact(&mut self, compaction: &mut Compaction) {
         if !compaction.is_running() {
             return;
@@ -98,7 +94,6 @@ impl Engine {
     }
 
     /// Frees the receipts of groups that have had no new one for their lifetime. Cost: one pass over the groups.
-    #[doc(hidden)]
     pub fn release_idle_receipts(&mut self, now: Instant) {
         self.groups.iter_mut().for_each(|group| group.release_idle_receipts(now));
     }

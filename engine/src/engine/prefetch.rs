@@ -44,15 +44,12 @@ impl Upcoming {
 
 impl Engine {
     /// How many inputs [`Engine::prefetch`] takes at once.
-    #[doc(hidden)]
     pub const PREFETCH_LEN: usize = 16;
 
     /// How many inputs ahead the host calls [`Engine::prefetch_log`]. [`Engine::prefetch`] covers the first ones.
-    #[doc(hidden)]
     pub const LOG_PREFETCH_LEAD: usize = 3;
 
     /// Starts loading the memory that an announced input appends to. That is never cached, and arrives while other inputs are handled.
-    #[doc(hidden)]
     #[inline]
     pub fn prefetch_log(&self, input: Upcoming) {
         let position = input.appends.then(|| self.position(input.group)).flatten();
@@ -60,7 +57,6 @@ impl Engine {
     }
 
     /// Loads what the next inputs touch.
-    #[doc(hidden)]
     #[inline]
     pub fn prefetch(&mut self, upcoming: &[Upcoming]) {
         if self.has_many_groups() || (upcoming.len() > 1 && self.has_large_store()) {
@@ -198,7 +194,6 @@ impl Engine {
     }
 
     /// Whether the state of the groups is too large to stay cached.
-    #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn has_many_groups(&self) -> bool {

@@ -14,14 +14,12 @@ use crate::machine::read_through::PinTable;
 impl Engine {
     /// Makes the database the truth for the keys that `is_read_through` accepts. Its sink must want them, and every node must
     /// have the same setting.
-    #[doc(hidden)]
     pub fn set_read_through(&mut self, is_read_through: impl Fn(&[u8]) -> bool + Send + Sync + 'static) {
         self.keep_entries_whole();
         self.shared.read_through.enable(Box::new(is_read_through));
     }
 
     /// Refuses writes to these read-through keys, and lets `DEL` drop only their copies. They must have no sink mode.
-    #[doc(hidden)]
     pub fn set_read_only_keys(&mut self, is_read_only: impl Fn(&[u8]) -> bool + Send + Sync + 'static) {
         self.shared.read_through.set_read_only(Box::new(is_read_only));
     }
@@ -35,37 +33,31 @@ impl Engine {
     }
 
     /// Selects the read-through keys whose rows store their deadlines, so that an expiry ends the value.
-    #[doc(hidden)]
     pub fn set_expiring_rows(&mut self, expires_row: impl Fn(&[u8]) -> bool + Send + Sync + 'static) {
         self.shared.read_through.set_expiring(Box::new(expires_row));
     }
 
     /// Numbers the tables that keys are loaded from, so that a locked one fails no writes to the others.
-    #[doc(hidden)]
     pub fn set_load_tables(&mut self, table_of: impl Fn(&[u8]) -> usize + Send + Sync + 'static) {
         self.shared.read_through.set_tables(Box::new(table_of));
     }
 
     /// Names the settings whose change makes the database void its marks. Under the same ones, a missing mark means lost commits.
-    #[doc(hidden)]
     pub fn set_sink_settings(&mut self, settings: &str) {
         self.shared.read_through.set_sink_settings(settings);
     }
 
     /// Takes the next row to read. The query must see every batch that the sink has heard to be written.
-    #[doc(hidden)]
     pub fn next_load(&mut self) -> Option<Load> {
         self.shared.read_through.next_load()
     }
 
     /// Handles the result of a load: the row if there is one, or the reason for the requests that fail. A turn must follow.
-    #[doc(hidden)]
     pub fn finish_load(&mut self, now: Instant, load: &Load, row: Result<Option<StoredValue>, String>) {
         self.finish_load_with_ttl(now, load, row, None);
     }
 
     /// As [`Engine::finish_load`]. A row whose time to live is not positive counts as absent.
-    #[doc(hidden)]
     pub fn finish_load_with_ttl(
         &mut self,
         now: Instant,
@@ -83,7 +75,6 @@ impl Engine {
     }
 
     /// Takes the number of reads that have waited for a load since the last call.
-    #[doc(hidden)]
     pub fn take_read_misses(&mut self) -> u64 {
         self.shared.read_through.take_miss_count()
     }

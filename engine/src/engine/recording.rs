@@ -12,14 +12,12 @@ impl Engine {
     }
 
     /// Sets whether the write-ahead log is waiting for free space.
-    #[doc(hidden)]
     #[inline]
     pub fn set_disk_full(&mut self, is_full: bool) {
         self.shared.disk.set_full(is_full);
     }
 
     /// Whether this CPU declines to lead because its write-ahead log lags behind those of other nodes.
-    #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn is_disk_slow(&self) -> bool {

@@ -25,7 +25,6 @@ impl Engine {
     ///
     /// # Errors
     /// See [`PageError`].
-    #[doc(hidden)]
     pub fn read_backup(
         &mut self,
         now: Instant,
@@ -45,7 +44,6 @@ impl Engine {
     ///
     /// # Panics
     /// If the group does not live here.
-    #[doc(hidden)]
     pub fn restore(&mut self, group: GroupId, parts: Vec<GroupBackup>) {
         let position = self.position(group).expect("a group of this engine");
         self.groups[position].restore(&mut self.shared, parts.into_iter().map(|part| part.0).collect());

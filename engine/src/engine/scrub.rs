@@ -77,7 +77,6 @@ impl Scrub {
 
 impl Engine {
     /// Sets whether the host has next to no load. The scrub and the probes of peers then need fewer wakeups.
-    #[doc(hidden)]
     pub fn set_quiet(&mut self, is_quiet: bool) {
         self.scrub.is_quiet = is_quiet;
     }

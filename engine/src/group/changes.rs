@@ -17,6 +17,7 @@ use thiserror::Error;
 
 use crate::base::ids::{GroupId, LogIndex};
 
+#[doc(hidden)]
 pub use change::{Change, event_of};
 pub(super) use change::{split_by_change, visit_changes};
 pub use id::ChangeId;
@@ -27,6 +28,7 @@ pub const COUNT_MAX: u64 = 4096;
 
 /// A query for a group's changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct Wanted {
     /// Key prefix to match. Group-wide changes always match.
     pub prefix: Box<[u8]>,
@@ -53,6 +55,7 @@ impl Wanted {
 
 /// A reader's position after a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct Progress {
     /// The id to resume from.
     pub after: ChangeId,
@@ -62,6 +65,7 @@ pub struct Progress {
 
 /// Why a read of changes ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum State {
     /// There are no more changes for now.
     AtEnd,
@@ -73,6 +77,7 @@ pub enum State {
 
 /// Why a replica cannot serve the change feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[doc(hidden)]
 pub enum Untold {
     /// The group lives elsewhere.
     #[error("this node holds no replica of group {group}")]

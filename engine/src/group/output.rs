@@ -22,10 +22,12 @@ pub(crate) use withheld::Withheld;
 
 /// The host's id for a request, returned with the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[doc(hidden)]
 pub struct Token(pub u64);
 
 /// An action for the host to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Output<'a> {
     /// Send a message to a replica. If it cannot be sent, drop it: the protocol repeats what matters.
     Send {
@@ -66,6 +68,7 @@ pub enum Output<'a> {
 
 /// How a request ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Outcome<'a> {
     /// It was executed; a write is held by W replicas, a read saw everything acknowledged before it began.
     Done {
@@ -260,6 +263,7 @@ impl core::fmt::Display for Bottleneck {
 /// Something an operator may want to know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum Event {
     /// This replica leads the first configuration: the group exists from now on.
     Founded {
@@ -628,6 +632,7 @@ impl OutputQueue {
 /// stays queued and comes out first next time.
 #[must_use = "outputs that are not performed are late"]
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Outputs<'a> {
     queue: &'a mut VecDeque<Queued>,
     answers: &'a mut VecDeque<Answered>,

@@ -38,7 +38,6 @@ impl<'a> Carried<'a> {
     }
 
     /// Returns the request id of a validated command, if it is an envelope with one.
-    #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn request_of(command: &Command<'a>) -> Option<&'a [u8]> {

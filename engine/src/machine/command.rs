@@ -360,7 +360,8 @@ impl<'a> Iterator for Items<'a> {
 }
 
 /// Calls `visit` for everything that a committed entry may have changed of the keys, if it has changed any: see
-/// [`Engine::may_have_changed`](crate::engine::Engine::may_have_changed).
+/// `Engine::may_have_changed`.
+#[doc(hidden)]
 pub fn changes_of<'a>(entry: &Entry<'a>, visit: impl FnMut(Change<'a>)) {
     if entry.kind() == EntryKind::Command
         && let Ok(command) = Command::decode(entry.body())

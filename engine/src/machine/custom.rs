@@ -72,17 +72,18 @@ mod wall_time;
 
 use core::ops::RangeInclusive;
 
-pub use catalog::{ActiveVersions, Machines};
+#[doc(hidden)]
+pub use catalog::ActiveVersions;
+pub use catalog::Machines;
 pub(crate) use command::{BLOCKED, Versioned, is_answered_by_machine, is_delete, is_resume, mark_due, wants_positions};
 pub use command::{Call, InvalidId, Maintenance};
 pub(super) use command::{describe, is_supervision, takes_version};
 pub use context::Context;
 pub(crate) use emitter::{EmitScope, Emitter, Obstacle, is_emit, may_add_events};
 pub(crate) use instance::{OVERHEAD_BYTES, TimerBacklog};
-pub use instances::InstanceCounts;
-#[doc(hidden)]
-pub use instances::versions::MachineReport;
 pub(crate) use instances::{Callee, Chore, Instances};
+#[doc(hidden)]
+pub use instances::{InstanceCounts, versions::MachineReport};
 pub use lease_watches::WatchError;
 #[doc(hidden)]
 pub use load::SnapshotPart;

@@ -45,9 +45,9 @@ mod stream;
 mod streams;
 mod valve;
 
-pub use command::{
-    Heartbeat, InvalidEvent, List, Logged, NewEvent, drop_stream, name_of, options, pending, read, watermark, why,
-};
+pub use command::{Heartbeat, InvalidEvent, List, NewEvent, drop_stream, options, pending, read, watermark, why};
+#[doc(hidden)]
+pub use command::{Logged, name_of};
 pub(super) use command::{describe, has_second_revision};
 pub use options::{LatePolicy, MissingPolicy, StreamOptions};
 pub use streams::EventCounts;

@@ -15,9 +15,10 @@
 //! subcommand. An envelope is a *leaf* that accesses values itself, a *wrapper* that adds a rule to nested commands, or a
 //! command on its family's own records.
 //!
-//! Replicas always decode and apply an envelope. A host must not submit one that [needs an upgrade](Command::needs_upgrade).
+//! Replicas always decode and apply an envelope. A host must not submit one that needs an upgrade.
 //! The leader adds the *marks*, which choose among the rules of different releases: see `machine::legacy`.
 
+#[doc(hidden)]
 pub mod conditional;
 pub mod decimal;
 #[doc(hidden)]
@@ -27,6 +28,7 @@ pub mod eviction;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod example;
+#[doc(hidden)]
 pub mod quorum;
 pub(crate) mod routing;
 pub mod transaction;

@@ -1,12 +1,9 @@
 //! Deduplication of retried writes, by request id or by sequence number, and their order.
 
 pub mod application;
-#[doc(hidden)]
 pub mod floor;
-#[doc(hidden)]
 pub mod order;
 pub mod request;
-#[doc(hidden)]
 pub mod scope;
 pub mod source;
 

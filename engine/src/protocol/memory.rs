@@ -86,7 +86,6 @@ impl Gauge {
 
     /// As [`Gauge::sample`], while the resident size includes memory that is about to be returned. The node asks for no eviction,
     /// and has room up to 15/16. What it loads or copies meanwhile does not count as growth afterwards.
-    #[doc(hidden)]
     pub fn sample_unsettled(&mut self, resident_bytes: u64, used_bytes: u64) -> Pressure {
         let [short, end] = [13, 15].map(|sixteenths| self.limit_bytes / 16 * sixteenths);
         (self.anchor_bytes, self.full_bytes) = ((resident_bytes >= short).then_some(used_bytes), None);

@@ -28,7 +28,6 @@ use crate::machine::watches::WatchList;
 /// The longest body of a request frame that a client sends: 16 MiB, and the head, id and token that nodes put around it.
 pub const REQUEST_BYTES_MAX: u32 = (16 << 20) + (64 << 10);
 /// The longest that a node accepts.
-#[doc(hidden)]
 pub const LARGE_REQUEST_BYTES_MAX: u32 = REQUEST_BYTES_MAX + (16 << 20);
 /// The longest command that fits a frame to another CPU or node, with room for its head. Claims and envelopes may exceed it.
 const SENT_BYTES_MAX: usize = LARGE_REQUEST_BYTES_MAX as usize - (1 << 10);
@@ -69,13 +68,11 @@ impl<O: Copy> Shard<O> {
     }
 
     /// Releases watches that have ended.
-    #[doc(hidden)]
     pub fn release_watches(&mut self, host: &mut impl Host<O>, watches: &WatchList) {
         self.submit_release(host, &watches.release());
     }
 
     /// Repeats the releases that have failed. The host calls it periodically.
-    #[doc(hidden)]
     pub fn retry_releases(&mut self, host: &mut impl Host<O>) {
         let failed = self.pending.releases.take_failed(host.now());
         failed.iter().for_each(|release| self.submit_release(host, release));
@@ -168,7 +165,6 @@ impl<O: Copy> Shard<O> {
     }
 
     /// Refuses the parked requests as if they had waited too long.
-    #[doc(hidden)]
     pub fn refuse_parked(&mut self, host: &mut impl Host<O>) {
         for (requester, stored, action) in self.pending.router.unpark(Instant(u64::MAX), |_, _| None) {
             self.act(host, requester, &stored.task(), action);

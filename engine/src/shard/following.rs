@@ -137,7 +137,6 @@ impl<O: Copy> Shard<O> {
     }
 
     /// Returns the command that carries a query of the host. `value` must be empty.
-    #[doc(hidden)]
     pub fn query<'a>(kind: u8, query: &[u8], value: &'a mut Vec<u8>) -> Command<'a> {
         push_item(value, query);
         Kind::HostQuery.command(kind.into(), value)

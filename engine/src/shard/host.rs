@@ -53,7 +53,6 @@ pub trait Host<O> {
     fn perform(&mut self, output: Output<'_>);
 
     /// The same for an append of one large entry, whose bytes the host may keep instead of copying them.
-    #[doc(hidden)]
     fn send_large(&mut self, output: Output<'_>, _entry: LargeBytes) {
         self.perform(output);
     }

@@ -64,29 +64,20 @@ use crate::machine::keys::stored::Stored;
 use crate::machine::read_through::{Pin, PinTable};
 use crate::util::flat::{FlatMap, FlatSet};
 
-#[doc(hidden)]
 pub use crate::group::Load;
-#[doc(hidden)]
 pub use crate::machine::read_through::{Unstored, WriteSet};
-#[doc(hidden)]
 pub use acceptance::{Acceptance, Claim, Sharing, SlotSet};
 use audit::Audit;
 pub use audit::{Gap, Transition};
 pub use guard::Guard;
 pub use kept::Kept;
-#[doc(hidden)]
 pub use large::LargeValues;
 pub use proposals::Settled;
-#[doc(hidden)]
 pub use pruning::LivePins;
-#[doc(hidden)]
 pub use rewrites::Rewrite;
-#[doc(hidden)]
 pub use rollback::Rollback;
-#[doc(hidden)]
 pub use set_aside::{BLOCKED, LISTED_MAX, SET_ASIDE};
 use stream::{Next, Stream};
-#[doc(hidden)]
 pub use succession::{Overlap, claim_among, covering};
 
 /// The configuration of a database sink.
@@ -387,7 +378,6 @@ impl Sink {
     }
 
     /// As [`Sink::leave`], if successors have replaced the group.
-    #[doc(hidden)]
     pub fn leave_if_retired(&mut self, engine: &Engine, group: GroupId) {
         if engine.has_group(group) {
             return;
@@ -436,7 +426,6 @@ impl Sink {
     }
 
     /// As [`Sink::next`], but leaves the copying of large values to the caller, which may do it on another thread.
-    #[doc(hidden)]
     pub fn next_unfilled(&mut self, now: Instant, engine: &Engine) -> Option<(Ask, LargeValues)> {
         while let Some(&(due, group)) = self.queue.first()
             && due <= now
@@ -560,7 +549,6 @@ impl Sink {
     }
 
     /// As [`Sink::overwrite`] for all groups, and also undoes what other programs have changed in mirrored tables.
-    #[doc(hidden)]
     pub fn overwrite_tables(&mut self, now: Instant, engine: &Engine) {
         self.streams.values_mut().for_each(|stream| stream.rewrites.order(Rewrite::All));
         self.overwrite(now, engine, None);
@@ -598,7 +586,6 @@ impl Sink {
     }
 
     /// Whether the writes to a row that the database has just refused go on waiting for it.
-    #[doc(hidden)]
     #[must_use]
     pub fn will_retry(&self, group: GroupId, row: &Refused) -> bool {
         let is_listed = self.streams.get(&group).is_some_and(|stream| stream.set_aside.has(&row.key));
@@ -623,7 +610,6 @@ impl Sink {
     }
 
     /// Returns how often a batch has left out a key because it holds a set, sorted set, list or stream.
-    #[doc(hidden)]
     #[must_use]
     pub fn skipped_count(&self) -> u64 {
         self.skipped_count

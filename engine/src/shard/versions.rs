@@ -4,15 +4,15 @@
 //! appends what it holds to the log. Reads see the logged state plus the pending writes, and a pending write is dropped
 //! once the local log covers it. Each write has a unique dot, so it counts once by whichever routes it travels.
 //!
-//! [`Versions`] runs beside an [`Engine`] and is deterministic like it. The host calls:
+//! `Versions` runs beside an `Engine` and is deterministic like it. The host calls:
 //!
 //! | Method | When |
 //! |---|---|
-//! | [`Versions::submit`] | A client sends a [`Request`] |
-//! | [`Versions::receive`] | Another node's [`Output::Send`] arrives |
-//! | [`Versions::review`] | The engine was given a configuration update or a new connection |
-//! | [`Versions::end_turn`] | After each [`Engine::end_turn`], and at [`Versions::wake_at`] |
-//! | [`Versions::next_output`] | After each of these, until it returns `None` |
+//! | `Versions::submit` | A client sends a `Request` |
+//! | `Versions::receive` | Another node's `Output::Send` arrives |
+//! | `Versions::review` | The engine was given a configuration update or a new connection |
+//! | `Versions::end_turn` | After each `Engine::end_turn`, and at `Versions::wake_at` |
+//! | `Versions::next_output` | After each of these, until it returns `None` |
 //!
 //! Nothing is sent or logged until a client writes.
 //!
@@ -55,10 +55,10 @@ use crate::util::flat::{FlatMap, FlatSet};
 
 pub use crate::machine::versions::rule::Rule;
 pub use crate::machine::versions::vector::{Causality, ParseError, VersionVector};
-pub use error::Error;
-pub use message::describe_entry;
 pub use reading::Reading;
-pub use request::{Acknowledge, Request};
+pub use request::Acknowledge;
+#[doc(hidden)]
+pub use {error::Error, message::describe_entry, request::Request};
 
 use group::Group;
 use group::Site;
@@ -71,6 +71,7 @@ const RESEND_EVERY: Duration = Duration::from_millis(100);
 
 /// The pending writes of one CPU, and the protocol that gets them into the logs.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Versions {
     node: Node,
     groups: FlatMap<GroupId, Box<Group>>,
@@ -101,6 +102,7 @@ struct Node {
 
 /// A client's request to one group.
 #[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
 pub struct Submission<'a> {
     token: Token,
     group: GroupId,
@@ -111,6 +113,7 @@ pub struct Submission<'a> {
 /// Something for the host to do.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum Output {
     /// Send a message, or drop it if there is no room.
     Send {
@@ -135,6 +138,7 @@ pub enum Output {
 /// This node does not serve the key, and has not taken the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Elsewhere {
     /// A connected replica to forward the request to. Without one, answer [`Error::Unavailable`].
     pub replica: Option<NodeId>,
@@ -143,6 +147,7 @@ pub struct Elsewhere {
 /// Counters of one CPU.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Stats {
     /// Writes of any node that are held here and not known to be logged.
     pub pending_writes: usize,

@@ -170,7 +170,6 @@ impl Database {
     }
 
     /// Locks the rows of exactly these keys, as another program would.
-    #[doc(hidden)]
     pub fn set_blocked(&mut self, keys: Vec<Vec<u8>>) {
         self.blocked = keys;
     }

@@ -116,7 +116,6 @@ impl Model {
     }
 
     /// Cuts the link between `node` and the first leader. As a candidate, that node then adopts a log while leases still run.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_cut_link(self, node: u16) -> Self {
         Self { cut_node: Some(node), ..self }

@@ -75,7 +75,6 @@ impl MemoryStore {
 
 /// A slow disk. A batch reaches the store only when the test calls [`BatchWriter::finish`], so a crash before that loses it.
 /// Clones share the batch in flight.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct SlowDisk {
     store: MemoryStore,

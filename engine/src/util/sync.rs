@@ -9,22 +9,26 @@
 //! `hardware` share nothing between threads, but are here because they also need `unsafe`.
 //!
 //! # Threads
-//! - [`pool::Pool`]: one owner, any number of `PoolReader`s.
-//! - [`mailbox`]: one producer, one consumer.
+//! - `pool::Pool`: one owner, any number of `PoolReader`s.
+//! - `mailbox`: one producer, one consumer.
 //! - `pipe`: one writer and one reader, in two processes.
-//! - [`lines::LineWriter`]: one writer, any number of readers.
-//! - [`doorbell::Doorbell`] and [`sleeper::Sleeper`]: one owner, any number of wakers.
+//! - `lines::LineWriter`: one writer, any number of readers.
+//! - `doorbell::Doorbell` and `sleeper::Sleeper`: one owner, any number of wakers.
 #![expect(unsafe_code, reason = "views of shared memory as bytes; see the contract in `words`")]
 
 mod atomic;
+#[doc(hidden)]
 pub mod doorbell;
 #[doc(hidden)]
 pub mod hardware;
 pub mod lines;
+#[doc(hidden)]
 pub mod mailbox;
 #[doc(hidden)]
 pub mod pipe;
+#[doc(hidden)]
 pub mod pool;
+#[doc(hidden)]
 pub mod sleeper;
 pub(crate) mod thin;
 mod words;

@@ -91,13 +91,11 @@ pub trait CoreStore: Storage<Entry> + Clone {
     fn require(&mut self, _version: FeatureVersion) {}
 
     /// Returns what is durable, or `None` if every write is.
-    #[doc(hidden)]
     fn durable_part(&self) -> Option<Durable> {
         None
     }
 
     /// Whether a write in the background is taking far longer than usual.
-    #[doc(hidden)]
     fn has_stalled(&self, _now: Instant) -> bool {
         false
     }

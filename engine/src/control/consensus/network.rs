@@ -39,7 +39,6 @@ pub(super) struct Network {
 
 impl<S: CoreStore> Core<S> {
     /// Takes what the nodes have measured of the network. To be called whenever that changes.
-    #[doc(hidden)]
     pub fn set_topology(&mut self, topology: &Topology, now: Instant) {
         self.network.topology.clone_from(topology);
         (self.network.received_at, self.network.timing) = (Some(now), Timing::of(topology));
@@ -52,7 +51,6 @@ impl<S: CoreStore> Core<S> {
     }
 
     /// Keeps the suspicion time as it is configured, whatever the round trip. To be called before the first topology.
-    #[doc(hidden)]
     pub fn fix_suspicion(&mut self) {
         self.network.is_suspicion_fixed = true;
     }

@@ -28,7 +28,6 @@ pub(super) struct Read {
 
 impl<S: CoreStore> Core<S> {
     /// As [`CoreInput::Register`](super::CoreInput::Register), for a process that has loaded a write-ahead log.
-    #[doc(hidden)]
     pub fn handle_resumption(&mut self, now: Instant, resumption: Resumption) {
         self.handle_registration(now, (resumption.run.node, resumption.new), false, Some(resumption));
         self.advance(now);

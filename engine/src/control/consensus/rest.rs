@@ -41,7 +41,6 @@ impl Rest {
 
 impl<S: CoreStore> Core<S> {
     /// Whether the log, the leader and the connections between voters have been unchanged for a while.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_resting(&self) -> bool {
         self.rest.quiet_rounds > QUIET_ROUNDS
@@ -49,7 +48,6 @@ impl<S: CoreStore> Core<S> {
 
     /// Ends a resting round early on the heartbeat of another voter, so that all of them wake together. For hosts that send
     /// their heartbeats when a round ends.
-    #[doc(hidden)]
     pub fn align_round(&mut self, from: NodeId, now: Instant) {
         if self.is_resting() && self.is_peer(from) && now.since(self.round_began) > self.settings.round / 2 {
             self.next_round = self.next_round.min(now);
@@ -57,7 +55,6 @@ impl<S: CoreStore> Core<S> {
     }
 
     /// Returns when to send a heartbeat that is `due`: with the next round if that is near, so that peers wake once for both.
-    #[doc(hidden)]
     #[must_use]
     pub fn align_heartbeat(&self, due: Instant) -> Instant {
         let (at, slack) = (self.next_round, self.settings.suspicion / 15);
@@ -65,7 +62,6 @@ impl<S: CoreStore> Core<S> {
     }
 
     /// Resumes the rounds after a connection to a voter has closed. It may have stopped voting and still send heartbeats.
-    #[doc(hidden)]
     pub fn end_rest(&mut self) {
         self.rest.interrupt();
     }

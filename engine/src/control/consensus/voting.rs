@@ -67,21 +67,18 @@ impl Candidates {
 
 impl<S: CoreStore> Core<S> {
     /// Takes the nodes that the host must ask to create a store and to announce it.
-    #[doc(hidden)]
     pub fn take_invitations(&mut self) -> Vec<NodeId> {
         core::mem::take(&mut self.candidates.unsent)
     }
 
     /// Whether this node no longer votes. After the last outputs, its host must keep the store, and show [`Self::core_config`] to
     /// nodes in an earlier one.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_demoted(&self) -> bool {
         matches!(self.role, Role::Demoted)
     }
 
     /// Returns the version of [`Self::directory`].
-    #[doc(hidden)]
     #[must_use]
     pub fn directory_version(&self) -> Option<(u32, u64)> {
         let state = self.state.as_ref().filter(|state| state.rules().has_directory())?;
@@ -89,7 +86,6 @@ impl<S: CoreStore> Core<S> {
     }
 
     /// Returns the nodes of the cluster; `None` until it has a feature version.
-    #[doc(hidden)]
     #[must_use]
     pub fn directory(&self) -> Option<Directory> {
         let state = self.state.as_ref().filter(|state| state.rules().has_directory())?;
@@ -97,7 +93,6 @@ impl<S: CoreStore> Core<S> {
     }
 
     /// Returns the operation that gives a cluster of one node three replicas and voters, once it has the nodes for that.
-    #[doc(hidden)]
     #[must_use]
     pub fn growth_step(&self) -> Option<Operation> {
         Some(self.state.as_ref()?.growth(&self.settings.nodes)?.operation())

@@ -169,7 +169,6 @@ impl Planner {
     }
 
     /// Takes what the nodes have measured of the network. To be called with each new topology, and on a new planner.
-    #[doc(hidden)]
     pub fn set_topology(&mut self, topology: &Topology, now: Instant) {
         self.network.record(topology, now);
     }

@@ -35,7 +35,6 @@ pub(in crate::control) struct Rate {
 }
 
 /// A reading of another node's clock.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct RoundTrip {
     /// When the request left, on the local clock.

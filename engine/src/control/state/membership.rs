@@ -51,7 +51,6 @@ impl Membership {
 
 impl State {
     /// Returns the voters that the cluster was created with, if they have changed since.
-    #[doc(hidden)]
     #[must_use]
     pub fn first_voters(&self) -> Option<&[NodeId]> {
         self.membership.first_voters.as_deref()

@@ -8,7 +8,6 @@ use crate::control::types::passwords::{Change, Passwords};
 
 impl State {
     /// Returns the cluster's password and the key of its members.
-    #[doc(hidden)]
     #[must_use]
     pub fn passwords(&self) -> &Passwords {
         &self.passwords

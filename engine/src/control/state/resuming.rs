@@ -17,7 +17,6 @@ use crate::control::types::record::{ChangeKind, Record};
 
 impl State {
     /// Returns the number of the last operation of an incarnation, or 0. It shows whether a copy of a log has been used.
-    #[doc(hidden)]
     #[must_use]
     pub fn last_operation(&self, replica: ReplicaId) -> u64 {
         self.answered
@@ -27,7 +26,6 @@ impl State {
     }
 
     /// Whether the current process of a node has shown the latest log of that node.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_accepted_log(&self, replica: ReplicaId) -> bool {
         self.is_current(replica) && self.nodes[&replica.node].has_log

@@ -90,7 +90,6 @@ impl Founding {
     }
 
     /// Whether two cores have the same configuration and no store in common.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_rival_of(&self, other: &Self) -> bool {
         self.core_config == other.core_config && !self.accepts(other)

@@ -39,7 +39,6 @@ pub struct Stored {
 const PAGE_LEN: usize = 8;
 
 /// Some of the clients' keys and of the users with their values, for a backup.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Page {
     /// The last version that was given.

@@ -366,7 +366,6 @@ impl Keyspace {
     }
 
     /// Returns the users by name, each with its rules in normal form.
-    #[doc(hidden)]
     pub fn users(&self) -> impl Iterator<Item = (&str, &Stored)> {
         self.with_prefix(USER_PREFIX)
     }

@@ -152,7 +152,6 @@ impl Roster {
     }
 
     /// Returns the cache nodes, ascending.
-    #[doc(hidden)]
     pub fn caches(&self) -> impl Iterator<Item = NodeId> {
         self.caches.iter().copied()
     }

@@ -84,7 +84,6 @@ pub fn apply_using(machine: &[u8], event: &Occurrence<'_>, definition: &[u8], re
 }
 
 /// Returns a write of this module as the words of a client command.
-#[doc(hidden)]
 #[must_use]
 pub fn describe_entry(command: &Command<'_>) -> Option<Vec<Vec<u8>>> {
     let words = |words: &[&[u8]]| words.iter().map(|word| word.to_vec()).collect::<Vec<_>>();

@@ -90,9 +90,9 @@ pub enum Op {
     /// without an expiry, answers like [`Op::TimeToLive`].
     ExpireTime = 38,
     /// Executes the command in `value` with a fencing token or request id; see
-    /// [`Carried`](crate::machine::carried::Carried).
+    /// `Carried`.
     Carry = 39,
-    /// Changes the lease of `key`. The flags are a [`LeaseVerb`](crate::machine::leases::lease::LeaseVerb).
+    /// Changes the lease of `key`. The flags are a `LeaseVerb`.
     Lease = 40,
     /// Renews all leases of the group that the holder `value` has.
     LeaseRenew = 41,
@@ -101,7 +101,7 @@ pub enum Op {
     /// Forgets answers of requests, in the order in which they are due, through that of the request `value` at logged time `time`;
     /// appended by the leader only.
     RequestForget = 43,
-    /// Changes a pending request under `key`. The flags are a [`PendingVerb`](crate::machine::pending::PendingVerb).
+    /// Changes a pending request under `key`. The flags are a `PendingVerb`.
     Pending = 44,
     /// Returns the holder and remaining time of the lease of `key`.
     LeaseInfo = 45,
@@ -113,11 +113,11 @@ pub enum Op {
     /// `key`. An unlogged clock reading would not do, because the next leader's clock may be behind it.
     SessionTime = 48,
     /// Returns the status of pending request `value` under `key`. The flags are a
-    /// [`PendingQuestion`](crate::machine::pending::PendingQuestion).
+    /// `PendingQuestion`.
     PendingInfo = 49,
     /// Returns the business requests of the group.
     PendingList = 50,
-    /// Changes the state machine `key`. The flags are a [`MachineVerb`](crate::machine::automaton::MachineVerb).
+    /// Changes the state machine `key`. The flags are a `MachineVerb`.
     Machine = 51,
     /// Returns in which state the machine `key` is; with flags 1, what it did from the entry at index `number` on.
     MachineInfo = 52,
@@ -128,14 +128,14 @@ pub enum Op {
     /// A query for such a machine, which gets the same error.
     HostedInfo = 55,
     /// Keeps the write in `value`, whose keys are in the slot of `key`, until it is settled; appended by the leader only: see
-    /// [`proposed`](crate::machine::proposed).
+    /// `proposed`.
     Propose = 56,
-    /// Settles the write that was proposed by entry (`number`, `time`): see [`ACCEPTED`](crate::machine::proposed::ACCEPTED). Appended by the leader
+    /// Settles the write that was proposed by entry (`number`, `time`): see `ACCEPTED`. Appended by the leader
     /// only.
     Settle = 57,
     /// Returns the string or hash under `key` from the receiving replica, which may lag behind the leader.
     Held = 58,
-    /// Returns what the entries behind the one at index `number` may have changed, as [`touched`](crate::group::cache::touched) writes it. If there is
+    /// Returns what the entries behind the one at index `number` may have changed, as `touched` writes it. If there is
     /// none yet, the host of the leader may have it wait for one, for `time` nanoseconds.
     Touched = 59,
 }

@@ -11,7 +11,6 @@ use crate::machine::keys::precopy::split_item;
 use crate::machine::table::numbers;
 
 /// One `MACHINE.LOAD`.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct SnapshotPart<'a> {
     /// Where it begins. 0 starts a new snapshot.

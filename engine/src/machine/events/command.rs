@@ -361,7 +361,6 @@ fn build(
 }
 
 /// Returns the RESP name of a client's command; `None` for commands of other modules.
-#[doc(hidden)]
 #[must_use]
 pub fn name_of(command: &Command<'_>) -> Option<&'static str> {
     open(command, Module::Events)?;

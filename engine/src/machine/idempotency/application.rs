@@ -17,7 +17,6 @@
 //! # Time and units
 //! Logged time, which pauses while a group has no leader.
 
-#[doc(hidden)]
 pub mod lane;
 
 use core::num::NonZeroU32;
@@ -157,7 +156,6 @@ impl<'a> ApplicationId<'a> {
     }
 
     /// Returns how long it is remembered.
-    #[doc(hidden)]
     #[must_use]
     pub fn lifetime(&self) -> Lifetime {
         self.lifetime
@@ -185,7 +183,6 @@ impl<'a> ApplicationId<'a> {
 
     /// Encodes the same id for a request whose reply is only for the user of this name, and for users who may read everything.
     /// `contents` replace those that it was sent with.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_user(&self, (name, reads_all): (&[u8], bool), contents: Contents) -> Vec<u8> {
         let [a, b, c, d, ..] = digest_of_record(0, name, b"").to_le_bytes();
@@ -194,7 +191,6 @@ impl<'a> ApplicationId<'a> {
     }
 
     /// Encodes the same id for a write whose effect depends on its user, so that no other user's request is a retry of it.
-    #[doc(hidden)]
     #[must_use]
     pub fn only_for(&self, user: &str) -> Vec<u8> {
         self.for_user((user.as_bytes(), false), self.contents)
@@ -206,7 +202,6 @@ impl<'a> ApplicationId<'a> {
     }
 
     /// Whether it is [for a user](Self::for_user), which only a node may claim.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_owner(&self) -> bool {
         self.owner.is_some()

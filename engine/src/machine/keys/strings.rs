@@ -42,7 +42,6 @@ fn write_decimal(number: i64, buffer: &mut [u8; INTEGER_TEXT_BYTES_MAX]) -> &[u8
 }
 
 /// Reads a number as Redis does: decimal, no spaces, no leading zeros or plus sign.
-#[doc(hidden)]
 #[inline]
 #[must_use]
 pub fn parse_integer(text: &[u8]) -> Option<i64> {

@@ -298,7 +298,6 @@ pub(in crate::machine) fn shown(name: &[u8]) -> String {
 }
 
 /// Returns the name of the lease that a command is about, or that protects its first key.
-#[doc(hidden)]
 #[must_use]
 pub fn resource_of<'a>(command: &Command<'a>) -> &'a [u8] {
     if matches!(command.op, Op::Lease | Op::LeaseInfo) { command.key } else { hash_tag(command.routing_key()) }

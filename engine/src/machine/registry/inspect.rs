@@ -39,6 +39,7 @@ impl<'a> Command<'a> {
     /// Whether a cluster at `version` must refuse this valid command, because some node may not understand it.
     #[inline]
     #[must_use]
+    #[doc(hidden)]
     pub fn needs_upgrade(&self, upgrade: UpgradeStage) -> bool {
         upgrade == UpgradeStage::Pending && self.needs_version_7()
     }

@@ -183,7 +183,6 @@ impl Monitor {
     }
 
     /// Records that a data connection or a dial to a node was given up because its packets were dropped.
-    #[doc(hidden)]
     pub fn record_drop(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.data_path.record_drop();

@@ -12,7 +12,6 @@ use crate::machine::command::Command;
 use crate::machine::extension::routing::Kind;
 
 /// In place of a version, asks for the nodes that are down and lead no group. Earlier releases answer with their map.
-#[doc(hidden)]
 pub const FAILED_NODES: u64 = u64::MAX >> 1;
 
 /// Where the commands of a group go.
@@ -80,7 +79,6 @@ pub fn decode(answer: Answer<'_>) -> Option<(u64, impl Iterator<Item = (Slot, Le
 }
 
 /// Returns the answer to a query for [`FAILED_NODES`].
-#[doc(hidden)]
 pub fn encode_failed(nodes: impl Iterator<Item = NodeId>) -> Vec<u8> {
     let bytes: Vec<u8> = nodes.flat_map(|node| node.0.to_le_bytes()).collect();
     let mut out = Vec::new();
@@ -89,7 +87,6 @@ pub fn encode_failed(nodes: impl Iterator<Item = NodeId>) -> Vec<u8> {
 }
 
 /// Returns the failed nodes, if `answer` lists them.
-#[doc(hidden)]
 #[must_use]
 pub fn decode_failed(answer: Answer<'_>) -> Option<Vec<NodeId>> {
     let Answer::Bulk(bytes) = answer else { return None };

@@ -67,7 +67,6 @@ impl Acceptance {
 
 impl Sink {
     /// Returns how the database has answered the latest claim of a group.
-    #[doc(hidden)]
     #[must_use]
     pub fn claim(&self, group: GroupId) -> Claim {
         self.streams.get(&group).map_or(Claim::Unanswered, |stream| stream.claim())

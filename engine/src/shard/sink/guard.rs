@@ -45,7 +45,6 @@ impl Guard {
     }
 
     /// Returns how many of the first [`Self::units`] are proposed writes, which have no effect if they are refused.
-    #[doc(hidden)]
     #[must_use]
     pub fn proposed_count(&self) -> usize {
         self.write_lens.len()
@@ -53,21 +52,18 @@ impl Guard {
 
     /// Whether a row is of a read-through key that was only found in memory. Store it only if its pattern is new: otherwise
     /// it is a copy, and another program may have changed the row since.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_copy(&self, key: &[u8]) -> bool {
         self.copies.contains(key)
     }
 
     /// Returns the write set to store with the row of a read-through key.
-    #[doc(hidden)]
     #[must_use]
     pub fn write_set(&self, key: &[u8]) -> Option<&WriteSet> {
         self.write_sets.get(key)?.as_ref()
     }
 
     /// Returns what to write of a row, given the write set that was last stored with it in this loss generation.
-    #[doc(hidden)]
     #[must_use]
     pub fn unstored(&self, key: &[u8], stored: Option<&WriteSet>) -> Unstored {
         self.write_set(key)
@@ -76,14 +72,12 @@ impl Guard {
     }
 
     /// Returns the write sets that are still needed, if it is time to delete the others.
-    #[doc(hidden)]
     #[must_use]
     pub fn live_pins(&self) -> Option<&LivePins> {
         self.live_pins.as_ref()
     }
 
     /// Returns where a row is written even if its key has not changed.
-    #[doc(hidden)]
     #[must_use]
     pub fn rewrite(&self, key: &[u8]) -> Rewrite {
         let own = self.rewrites.get(key).map_or(Rewrite::None, |due| due.rewrite);
@@ -91,21 +85,18 @@ impl Guard {
     }
 
     /// Whether the group has no read-through copies from before a loss, so that a claim may go on with the rows.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_checked_copies(&self) -> bool {
         self.has_checked_copies
     }
 
     /// Whether every later leader will retry the rows that the database sets aside.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_set_aside(&self) -> bool {
         self.may_set_aside
     }
 
     /// Returns the feature version that every node which shares the database supports.
-    #[doc(hidden)]
     #[must_use]
     pub fn upgrade(&self) -> UpgradeStage {
         self.upgrade
@@ -113,7 +104,6 @@ impl Guard {
 
     /// Returns the answer to a claim, amended if a source among `overlaps` has lost commits. The group's own mark cannot show
     /// that: after a merge it is the lowest of several, which count the entries of different logs.
-    #[doc(hidden)]
     #[must_use]
     pub fn check_sources(&self, answer: Answer, overlaps: &[Overlap]) -> Answer {
         let mark_of = |group| overlaps.iter().find(|other| other.group == group).and_then(|other| other.kept.mark);

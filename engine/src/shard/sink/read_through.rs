@@ -21,7 +21,6 @@ const REPAIR_EVERY: Duration = Duration::from_millis(1);
 impl Sink {
     /// As [`Sink::hear`] with [`Answer::Foreign`], from a database of another cluster that has had none of the read-through
     /// patterns. No key is a copy of its rows, and the keys may be nowhere else, so none is dropped.
-    #[doc(hidden)]
     pub fn hear_unrelated(&mut self, now: Instant, engine: &Engine, asked: (GroupId, u64)) {
         let (group, number) = asked;
         let is_awaited = self.streams.get(&group).is_some_and(|stream| stream.waits_for(number));
@@ -32,7 +31,6 @@ impl Sink {
     }
 
     /// Lets the leaders unpin the keys that the database has. Call it after each turn and answer; a turn may have to follow.
-    #[doc(hidden)]
     pub fn unpin_stored(&mut self, now: Instant, engine: &mut Engine) {
         if self.answered.is_empty() && engine.groups_with_pins().is_empty() {
             return;
@@ -72,7 +70,6 @@ impl Sink {
     }
 
     /// Takes the reports on the groups that were repaired after the database lost commits.
-    #[doc(hidden)]
     pub fn take_rollbacks(&mut self) -> Vec<Rollback> {
         core::mem::take(&mut self.rollbacks)
     }

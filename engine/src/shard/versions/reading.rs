@@ -14,7 +14,7 @@ pub struct Reading {
 }
 
 impl Reading {
-    /// Decodes the answer to [`Request::get`](super::Request::get); `None` for anything else.
+    /// Decodes the answer to `Request::get`; `None` for anything else.
     #[must_use]
     pub fn of(answer: &[u8]) -> Option<Self> {
         let (Answer::Map { count: 5.., .. }, mut rest) = Answer::read(answer)? else { return None };

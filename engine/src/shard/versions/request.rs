@@ -33,7 +33,6 @@ pub struct Request;
 
 impl Request {
     /// Returns the RESP name of a request; `None` for any other command.
-    #[doc(hidden)]
     #[must_use]
     pub fn name_of(command: &Command<'_>) -> Option<&'static str> {
         Verb::of(command).map(|_| command.descriptor().name)

@@ -55,13 +55,11 @@ impl GroupBackup {
     }
 
     /// Returns the read-through keys with writes that the database had not confirmed. A restore drops those writes.
-    #[doc(hidden)]
     pub fn unstored_keys(&self) -> impl Iterator<Item = &[u8]> {
         self.0.replica.state().unstored_keys()
     }
 
     /// Describes the first instance whose state is missing from the backup, or is rejected by its machine's `restore`.
-    #[doc(hidden)]
     #[must_use]
     pub fn instance_without_state(&self) -> Option<String> {
         self.0.replica.state().module::<Instances>().without_state().next()

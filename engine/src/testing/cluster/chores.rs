@@ -6,7 +6,6 @@ use crate::engine::Chores;
 
 impl Cluster {
     /// Runs rounds of chores, 50 ms apart, and calls `between` after each. Returns the node of each repair.
-    #[doc(hidden)]
     pub fn run_chores(&mut self, nodes: &[NodeId], rounds: u32, mut between: impl FnMut(&mut Self)) -> Vec<NodeId> {
         let mut all: Vec<_> = nodes.iter().map(|node| (*node, Chores::new(self.engine(*node)))).collect();
         let mut repairs = Vec::new();

@@ -17,7 +17,6 @@ impl Cluster {
     }
 
     /// Has a member of `group` take over, with the current incarnations of `nodes` as the members.
-    #[doc(hidden)]
     pub fn take_over_with(&mut self, group: GroupId, leader: NodeId, nodes: &[NodeId]) {
         let members = nodes.iter().filter_map(|node| self.core().current(*node)).map(Member::from).collect();
         self.change(group, ChangeKind::Takeover, leader, members);

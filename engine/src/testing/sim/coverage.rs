@@ -21,7 +21,6 @@ pub fn sometimes_in_swarm() -> Vec<&'static str> {
 }
 
 /// The coverage point of a run whose engines had the daemon's default switches and the latest feature version throughout.
-#[doc(hidden)]
 pub const RAN_NODE_DEFAULTS: &str = "the engines ran the daemon's defaults";
 
 /// The points of features that have no list of their own.

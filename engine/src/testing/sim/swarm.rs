@@ -19,7 +19,6 @@ use super::Mode;
 /// Seeds that force no workload on.
 pub const SWARM_SEEDS: Range<u64> = 100_000_000..u64::MAX;
 /// [`SWARM_SEEDS`] that are this far apart have the same plan, and differ in the timing of its requests and faults.
-#[doc(hidden)]
 pub const PLAN_PERIOD: u64 = 10_000_000_000;
 
 const FORCED: [(Range<u64>, Feature); 12] = [

@@ -21,7 +21,6 @@ use crate::util::flat::{FlatMap, FlatSet};
 
 pub(super) const SOMETIMES: [&str; 2] = [FINALIZED_UPGRADE, REFUSED];
 /// The coverage point of a run that finalized an upgrade before its faults were healed.
-#[doc(hidden)]
 pub const FINALIZED_UPGRADE: &str = "an upgrade was finalized under faults";
 const REFUSED: &str = "a command was refused before an upgrade";
 

@@ -5,7 +5,7 @@
 //! that the key does not exist. A half-full table is replaced by one twice as large and marked as retired; readers
 //! switch over, and the last one frees it.
 //!
-//! These tables mirror all keys of a replica that never fails over. For reads under a lease, see [`leased`].
+//! These tables mirror all keys of a replica that never fails over. For reads under a lease, see `leased`.
 //!
 //! ```text
 //!  writer: sequence odd · fence · words · sequence even (release)
@@ -30,6 +30,7 @@
 //! # Source
 //! Seqlocks as in Boehm, Can Seqlocks Get Along With Programming Language Memory Models?, 2012, figure 6: the data are relaxed atomics.
 
+#[doc(hidden)]
 pub mod leased;
 
 use std::fmt;
@@ -77,6 +78,7 @@ struct Table {
 type Shared = ArcSwap<Table>;
 
 /// Publishes the values of one group. After it is dropped, reads return `Read::Elsewhere`.
+#[doc(hidden)]
 pub struct LineWriter {
     shared: Arc<Shared>,
     table: Arc<Table>,
@@ -88,6 +90,7 @@ pub struct LineWriter {
 
 /// Reads the published values of one group. Clones are independent.
 #[derive(Clone)]
+#[doc(hidden)]
 pub struct LineReader {
     shared: Arc<Shared>,
     table: Arc<Table>,

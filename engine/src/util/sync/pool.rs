@@ -37,7 +37,6 @@ mod free;
 mod large;
 
 use free::FreeSegments;
-#[doc(hidden)]
 pub use large::LargeBytes;
 
 /// Size of a segment in production, in bytes: large enough to make handing out rare, small enough that thousands of

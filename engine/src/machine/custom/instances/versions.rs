@@ -31,7 +31,6 @@ impl VersionHistory {
 }
 
 /// What an operator must know about the instances of an engine, a node or a cluster.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

@@ -187,7 +187,6 @@ pub fn a_read_at_the_leaders_node_keeps_its_place_without_an_entry() {
 ///
 /// # Panics
 /// If it misses the write after that was acknowledged.
-#[doc(hidden)]
 pub fn a_local_read_sees_every_acknowledged_write() {
     let mut story = Story::at_follower_of(quiet_cluster(&[Feature::LocalReads]));
     for _ in 0..3 {
