@@ -174,6 +174,8 @@ pub struct Engine {
     turned: Option<Vec<usize>>,
     /// What other threads may answer, by position; empty if there are none.
     offers: Vec<Offers>,
+    /// What a host without a core has given, until the first turn ends.
+    first_configs: Vec<GroupConfig>,
     /// Whether a panic in the code of one group takes only that replica out of service, instead of reaching the host.
     is_containing: bool,
     panics: Vec<ContainedPanic>,
@@ -210,7 +212,7 @@ impl Engine {
             positions.insert(group, position);
         }
         let is_containing = shared.has_core;
-        let first: Vec<GroupConfig> = groups.iter().filter(|group| group.leader_replica().is_some()).cloned().collect();
+        let first_configs = groups.iter().filter(|group| group.leader_replica().is_some()).cloned().collect();
         let groups = groups.into_iter().enumerate();
         let groups: Vec<Group> =
             groups.map(|(position, group)| Group::new(group, position, &shared.settings)).collect();
@@ -233,6 +235,7 @@ impl Engine {
             followed: None,
             turned: None,
             offers: Vec::new(),
+            first_configs,
             is_containing,
             panics: Vec::new(),
             is_cutting_over: false,
@@ -241,12 +244,19 @@ impl Engine {
         for position in 0..engine.groups.len() {
             engine.mark_dirty(position);
         }
-        for active in first {
+        if !engine.shared.has_core {
             engine.advance_upgrade(UpgradeStage::Finalized);
-            let update = ConfigUpdate { version: 1, active, pending: None, learners: Vec::new() };
-            engine.handle_config_update(Instant(0), update.active.group, &update, false);
         }
         engine
+    }
+
+    /// Stands in for the core's first update of each group. Logged time begins at `now`.
+    #[cold]
+    fn appoint_first_leaders(&mut self, now: Instant) {
+        for active in core::mem::take(&mut self.first_configs) {
+            let update = ConfigUpdate { version: 1, active, pending: None, learners: Vec::new() };
+            self.handle_config_update(now, update.active.group, &update, false);
+        }
     }
 
     // ---- inputs ----
@@ -310,6 +320,9 @@ impl Engine {
     pub fn end_turn(&mut self, now: Instant) -> Outputs<'_> {
         self.shared.outputs.recycle();
         self.shared.scheduler.begin_default_turn();
+        if !self.first_configs.is_empty() {
+            self.appoint_first_leaders(now);
+        }
         while self.shared.pool.large_bytes() > LARGE_KEPT_BYTES && self.release_toward_large() {}
         // Before the leaders' own writes, which could otherwise keep a slot from ever draining.
         if self.shared.evaluations.has_groups() {

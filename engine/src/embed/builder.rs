@@ -282,6 +282,8 @@ impl Builder {
             let replicas = ends.into_iter().map(|(replica, outlet)| {
                 let mut engine = Engine::new(settings_inside.clone(), replica, groups_inside.clone());
                 engine.apply_at_once();
+                // Its first turn makes it a follower.
+                let _ = engine.end_turn(Instant(0));
                 let _ = engine.handle(Instant(0), Input::PeerConnected(leader));
                 Follower { node: replica.node, engine, outlet, now: Instant(0) }
             });

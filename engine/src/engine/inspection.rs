@@ -52,6 +52,7 @@ impl Engine {
             followed: _,
             turned: _,
             offers: _,
+            first_configs: _,
             is_containing: _,
             panics: _,
             is_cutting_over: _,

@@ -8,14 +8,14 @@ use quorate_engine::testing::disk::MemoryDisk;
 use quorate_engine::wal::backup::GroupBackup;
 use quorate_engine::wal::{Batch, Disk, Limits, Mode, Recovery, Writer};
 
-use crate::support::{A, G, config, warm};
+use crate::support::{A, G, config, fixed_lease, warm};
 use crate::wal::Wal;
 
 const KEY_COUNT: usize = 400;
 const VALUE: [u8; 1000] = [7; _];
 
 fn filled() -> Cluster {
-    let mut cluster = warm(config());
+    let mut cluster = warm(fixed_lease());
     for key in 0..KEY_COUNT {
         cluster.set(key.to_string().as_bytes(), &VALUE);
         cluster.settle();

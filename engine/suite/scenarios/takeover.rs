@@ -421,7 +421,8 @@ fn a_learner_outside_the_placement_is_not_promoted() {
 #[test]
 fn a_candidate_knows_how_much_it_has_fetched() {
     let [d, e] = [4, 5].map(NodeId);
-    let config = Config { append_bytes_max: 256, ..short_log(64) };
+    // The test decides which followers get which entries.
+    let config = Config { append_bytes_max: 256, batch_interval: core::time::Duration::ZERO, ..short_log(64) };
     let mut cluster = start(5, 5, 3, config);
     cluster.pause(C);
     for number in 0..10_u8 {

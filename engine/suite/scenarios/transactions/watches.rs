@@ -11,7 +11,7 @@ use quorate_engine::testing::cluster::{Cluster, End};
 use quorate_engine::testing::collections::command;
 
 use super::{X, Y, guarded, multi};
-use crate::support::{A, B, C, Calls, D, E, G, config, increment, items, ns, set, short_log, start, warm};
+use crate::support::{A, B, C, Calls, D, E, G, config, fixed_lease, increment, items, ns, set, short_log, start, warm};
 
 /// Has several clients watch X at once.
 fn watch<const N: usize>(cluster: &mut Cluster) -> [EntryId; N] {
@@ -145,7 +145,7 @@ fn a_transaction_waits_for_the_outcome_of_an_event_in_flight() {
 
 #[test]
 fn a_watch_of_an_existing_key_waits_for_no_commit_and_survives_the_loss_of_its_entry() {
-    let mut cluster = warm(config());
+    let mut cluster = warm(fixed_lease());
     cluster.write(X, b"a");
     let token = cluster.submit(request([X]).command());
     let Some(&End::Done(seen, _)) = cluster.end(token) else { panic!("it waits") };
