@@ -71,8 +71,11 @@ fn many_groups_delay_their_commit_notices_at_the_daemons_defaults() {
 #[test]
 fn a_machine_with_a_stream_is_replayed_and_repaired_at_the_daemons_defaults() {
     let features = ["deviating instances", "lazy followers", "!batch intervals"];
-    let points = ["a consumer resumed an output stream", "a journal was replayed", "a deviating instance was repaired"];
+    let points = ["a consumer resumed an output stream", "a deviating instance was repaired"];
     search(&features, &mut points.into(), |missing| missing.is_empty());
+    // A deviating instance has no journal.
+    let features = ["machine streams", "no faults", "lazy followers", "!batch intervals"];
+    search(&features, &mut ["a journal was replayed"].into(), |missing| missing.is_empty());
 }
 
 #[test]
