@@ -12,7 +12,6 @@ use crate::base::slots::{SlotMap, SlotRange};
 use crate::base::time::{held_ns, nanos};
 use crate::machine::custom::Machines;
 use crate::protocol::entry::{BODY_BYTES_MAX, LARGE_BODY_BYTES_MAX};
-use crate::util::cold::ColdSort;
 use crate::util::sync::pool::PoolSize;
 use lease::ShortLease;
 use timing::BaseTimeouts;
@@ -446,7 +445,7 @@ impl Placement {
     /// more replicas than nodes or than [`MEMBERS_MAX`], a write quorum of 0 or above the number of replicas.
     #[must_use]
     pub fn new(slots: SlotMap, mut nodes: Vec<NodeId>, replicas: usize, write_quorum: usize) -> Option<Self> {
-        nodes.cold_sort();
+        nodes.sort();
         let is_valid = nodes.windows(2).all(|pair| pair[0] != pair[1])
             && (1..=nodes.len().min(MEMBERS_MAX)).contains(&replicas)
             && (1..=replicas).contains(&write_quorum);
@@ -489,7 +488,7 @@ impl Placement {
         let first = group.0 as usize;
         let nodes = (first..first + self.replicas).map(|position| self.nodes[position % self.nodes.len()]);
         let mut members: Vec<Member> = nodes.map(|node| Member { node, incarnation: None }).collect();
-        members.cold_sort_by_key(|member| member.node);
+        members.sort_by_key(|member| member.node);
         GroupConfig {
             group,
             slots: self.slots.slots_of(group),

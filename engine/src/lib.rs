@@ -81,7 +81,7 @@ pub use {
     protocol::{entry, memory, message, partition, topology, wall_clock},
     shard::{router, sink, wal},
     storage::{archive, log},
-    util::{cold, flat, id_map::IdHasher, unaligned::Unaligned, wheel},
+    util::{flat, id_map::IdHasher, unaligned::Unaligned, wheel},
 };
 
 /// The request path that the daemon and the simulator share. Not a stable API.

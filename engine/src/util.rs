@@ -2,7 +2,6 @@
 
 pub(crate) mod block_queue;
 #[doc(hidden)]
-pub mod cold;
 pub(crate) mod command_buffer;
 #[doc(hidden)]
 pub mod flat;

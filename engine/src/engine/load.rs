@@ -17,7 +17,6 @@ use crate::base::slots::slot_of;
 use crate::base::time::Instant;
 use crate::machine::command::Command;
 use crate::protocol::load::{CpuLoad, GroupLoad};
-use crate::util::cold::ColdSort;
 use crate::util::flat::FlatMap;
 
 /// A prime, so that it does not fall into step with a pipeline.
@@ -79,7 +78,7 @@ impl LoadSample {
         let rate = |count: u64| per(u128::from(count) * 1_000_000_000);
         let operations = |counts: &GroupCounts| rate(counts.requests + counts.entries);
         let mut busiest: Vec<_> = self.groups.iter().enumerate().filter(|(_, counts)| operations(counts) > 0).collect();
-        busiest.cold_sort_by_key(|(_, counts)| core::cmp::Reverse(operations(counts)));
+        busiest.sort_by_key(|(_, counts)| core::cmp::Reverse(operations(counts)));
         let load = |(position, counts): (usize, &GroupCounts)| GroupLoad {
             group: counts.group,
             operations: operations(counts),
@@ -119,7 +118,7 @@ impl LoadSample {
     fn sampled_slots(&self, position: usize) -> Vec<Slot> {
         let mut slots: Vec<Slot> =
             self.keys.iter().filter(|key| key.position == position).map(|key| key.slot).collect();
-        slots.cold_sort();
+        slots.sort();
         slots
     }
 

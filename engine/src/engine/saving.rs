@@ -10,7 +10,6 @@ use crate::group::{Group, GroupBackup, SavedGroup, WallClock};
 use crate::storage::replica::Replica;
 use crate::storage::wal::backup::PageError;
 use crate::storage::wal::{Batch, Heir, WalError};
-use crate::util::cold::ColdSort;
 
 impl Engine {
     /// Records what the wall clock shows at `now`, in nanoseconds since the Unix epoch. Call it regularly, and before the first
@@ -60,12 +59,12 @@ impl Engine {
     /// See [`Recovery::fit`](crate::shard::wal::Recovery::fit).
     pub(crate) fn fit_saved(&self, saved: &mut [SavedGroup]) -> Result<(), WalError> {
         saved.iter().try_for_each(|group| group.replica.check_machines())?;
-        saved.cold_sort_by_key(|group| group.replica.slots().first);
+        saved.sort_by_key(|group| group.replica.slots().first);
         let mut own: Vec<&Group> = self.groups.iter().collect();
-        own.cold_sort_by_key(|group| group.slots().first);
+        own.sort_by_key(|group| group.slots().first);
         let slots = saved.iter().flat_map(|group| group.replica.slots().slots());
         let mut ids: Vec<GroupId> = saved.iter().map(|group| group.id).collect();
-        ids.cold_sort();
+        ids.sort();
         let is_placed = |group: &SavedGroup| match self.position(group.id) {
             Some(position) => self.groups[position].slots() == group.replica.slots(),
             None => group.id >= self.shared.successors_from,
@@ -105,7 +104,7 @@ impl Engine {
             return;
         }
         let mut ids: Vec<GroupId> = saved.iter().map(|group| group.id).collect();
-        ids.cold_sort();
+        ids.sort();
         let split = self.live_groups().map(Group::id).filter(|group| ids.binary_search(group).is_err());
         split.collect::<Vec<_>>().into_iter().for_each(|group| drop(self.retire(now, group, None)));
         for group in saved {

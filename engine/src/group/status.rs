@@ -5,7 +5,6 @@ use crate::base::slots::SlotRange;
 use crate::group::output::Stuck;
 use crate::group::replication::links::Links;
 use crate::group::replication::progress::Progress;
-use crate::util::cold::ColdSort;
 
 use super::{Group, Role, Shared};
 
@@ -179,7 +178,7 @@ impl Group {
                     MemberStatus { counts: status.counts && peer.is_member, ..status }
                 });
                 let mut members: Vec<MemberStatus> = peers.chain([own]).collect();
-                members.cold_sort_by_key(|member| member.node);
+                members.sort_by_key(|member| member.node);
                 members
             }
             // It knows who the others are, and nothing else of them.

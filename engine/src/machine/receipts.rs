@@ -26,7 +26,6 @@ use crate::base::ids::{EntryId, LogIndex};
 use crate::base::planted;
 use crate::base::time::{Instant, LogTime, nanos};
 use crate::protocol::serial::{SenderId, Serial};
-use crate::util::cold::ColdCollect;
 use crate::util::sync::hardware::{prefetch, touch_all};
 
 pub(super) const BYTES_MAX: usize = 4 << 20;
@@ -167,7 +166,7 @@ impl Receipts {
             own.acknowledged = own.acknowledged.max(theirs.acknowledged);
             own.forgotten = own.forgotten.max(theirs.forgotten);
             // The sources of a merge may have inherited the same ones.
-            let known: BTreeSet<u64> = own.each().map(|receipt| receipt.number).cold_collect();
+            let known: BTreeSet<u64> = own.each().map(|receipt| receipt.number).collect();
             for receipt in theirs.each().filter(|receipt| !known.contains(&receipt.number)) {
                 own.push(receipt.number, receipt.id, &theirs.answer_of(&receipt).collect::<Vec<_>>());
             }

@@ -31,7 +31,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::ids::NodeId;
 use crate::base::time::{Instant, nanos};
-use crate::util::cold::ColdSort;
 use crate::util::flat::FlatMap;
 
 /// Clocks that are closer than this agree.
@@ -258,6 +257,6 @@ fn offset_ns(now: Instant, unix_ns: u64) -> i64 {
 /// Returns the median, which is the lower one if there are two middle values.
 fn median(offsets: impl Iterator<Item = i64>) -> Option<i64> {
     let mut offsets: Vec<i64> = offsets.collect();
-    offsets.cold_sort();
+    offsets.sort();
     offsets.get(offsets.len().checked_sub(1)? / 2).copied()
 }

@@ -50,7 +50,6 @@ use crate::machine::command::Command;
 use crate::machine::extension::Encoded;
 use crate::machine::versions::Kind;
 use crate::machine::versions::store::Store;
-use crate::util::cold::ColdCollect;
 use crate::util::flat::{FlatMap, FlatSet};
 
 pub use crate::machine::versions::rule::Rule;
@@ -295,7 +294,7 @@ impl Versions {
             Output::Reply { token, .. } => Some(*token),
             Output::Send { .. } => None,
         });
-        waiting.chain(decided).cold_collect()
+        waiting.chain(decided).collect()
     }
 
     fn activate(&mut self, id: GroupId) -> (&mut Group, &mut Node) {

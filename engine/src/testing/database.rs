@@ -11,7 +11,6 @@ use crate::shard::sink::{
     Answer, Ask, BLOCKED, Batch, Gap, Guard, Kept, Overlap, Question, Refused, Row, SET_ASIDE, Unstored, Wanted,
     WriteSet, claim_among,
 };
-use crate::util::cold::ColdSort;
 use crate::util::flat::{FlatMap, FlatSet};
 
 /// An in-memory sink database that checks the writes it receives.
@@ -246,7 +245,7 @@ fn merged(old: Option<&Stored>, mut new: Stored, unstored: &Unstored) -> Stored 
     if let (Some(StoredValue::Hash(old)), StoredValue::Hash(fields)) = (old.map(|old| &old.value), &mut new.value) {
         fields.retain(|(field, _)| unstored.has(field));
         fields.extend(old.iter().filter(|(field, _)| !unstored.has(field)).cloned());
-        fields.cold_sort();
+        fields.sort();
     }
     new
 }

@@ -61,7 +61,6 @@ pub use {
 
 use file::FileLayer;
 use keys::{KEYS, PEERS_MAX};
-use quorate_engine::cold::ColdSort as _;
 use quorate_engine::flat::FlatMap;
 use source::SourceText;
 use value::{Raw, Value, cut};
@@ -254,7 +253,7 @@ impl Config {
         let mut ours: Vec<_> =
             environment.iter().filter_map(|(name, value)| Some((setting_variable(name)?, value))).collect();
         // The environment has no order; errors should.
-        ours.cold_sort();
+        ours.sort();
         for (name, value) in ours {
             let origin = Origin::Environment(name.to_owned());
             let Some(text) = value.to_str() else {

@@ -10,7 +10,6 @@ pub mod stats;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use quorate_engine::cold::ColdSort as _;
 use quorate_engine::machine::custom::MachineReport;
 use serde::{Deserialize, Serialize};
 
@@ -175,7 +174,7 @@ impl Report {
         for group in &mut self.groups {
             let is_leader_up = self.nodes.iter().any(|node| node.id == group.leader && node.state == UP);
             for nodes in [&mut group.members, &mut group.learners, &mut group.lost, &mut group.catching_up] {
-                nodes.cold_sort();
+                nodes.sort();
             }
             // Leader 0 means that there is none, and the state already says why.
             if !is_leader_up && group.leader != 0 {
@@ -261,7 +260,7 @@ fn join_groups(reports: impl Iterator<Item = (u16, Vec<GroupEntry>)>) -> Vec<Gro
             all.push((rank, group));
         }
     }
-    all.cold_sort_by_key(|(rank, group)| (group.group, Reverse(*rank)));
+    all.sort_by_key(|(rank, group)| (group.group, Reverse(*rank)));
     all.dedup_by_key(|(_, group)| group.group);
     all.into_iter().map(|(_, group)| group).collect()
 }

@@ -29,7 +29,6 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate_engine::cold::ColdCollect as _;
 use quorate_engine::flat::{FlatMap, FlatSet};
 use quorate_engine::ids::{CpuId, GroupId, LogIndex};
 use quorate_engine::sink::{self, Answer, Ask, Guard, Kept, Row};
@@ -347,7 +346,7 @@ impl Writer<'_> {
     /// Sends the database's records to the CPUs, which claim a group again if its record is not as they left it.
     fn verify(&mut self, database: &mut dyn Database) {
         let records = match database.records(&self.claimed) {
-            Ok(records) => Arc::new(records.into_iter().cold_collect()),
+            Ok(records) => Arc::new(records.into_iter().collect()),
             Err(why) => return self.record_failure(why),
         };
         if !self.claimed.is_empty()

@@ -2,8 +2,6 @@
 
 use std::ffi::OsString;
 
-use quorate_engine::cold::ColdSort as _;
-
 /// The parts of the command line that may hold a password: whatever follows `://` in a URL with a login or options.
 pub(super) struct Secrets(Vec<String>);
 
@@ -16,7 +14,7 @@ impl Secrets {
         };
         let mut secrets: Vec<String> = arguments.iter().filter_map(secret).collect();
         // Longest first, because one may be a prefix of another.
-        secrets.cold_sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         Self(secrets)
     }
 

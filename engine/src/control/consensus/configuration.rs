@@ -43,7 +43,6 @@ use crate::base::ids::NodeId;
 use crate::base::time::Instant;
 use crate::control::state::State;
 use crate::control::types::founding::{ClusterIdentity, Founding};
-use crate::util::cold::ColdCollect;
 
 /// A configuration of the core: its voting stores and the state from which its log starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,7 +111,7 @@ impl CoreConfig {
     #[must_use]
     pub fn next(&self, end: &State) -> Option<Self> {
         let stores = match end.replaced() {
-            Some(replaced) => self.stores.clone().into_iter().chain([replaced]).cold_collect(),
+            Some(replaced) => self.stores.clone().into_iter().chain([replaced]).collect(),
             None => end.next_stores()?.clone(),
         };
         let (restored_from, identity) = (self.restored_from.clone(), Founding::of(self, Some(end)).identity());

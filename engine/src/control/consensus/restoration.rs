@@ -41,7 +41,6 @@ use super::entry::{Entry, Image};
 use crate::base::ids::NodeId;
 use crate::control::state::State;
 use crate::control::types::founding::Founding;
-use crate::util::cold::ColdCollect;
 use crate::util::flat::FlatMap;
 
 /// The identity and state of a core node's store, as announced to its peers.
@@ -202,7 +201,7 @@ impl Restoration {
             return Prospect::Waiting(waiting);
         }
         let stores = self.heard.iter().map(|(node, standing)| (*node, standing.number));
-        Prospect::Ready(stores.chain([(self.me, self.store)]).cold_collect())
+        Prospect::Ready(stores.chain([(self.me, self.store)]).collect())
     }
 
     /// Builds the restored configuration from `stores`, starting from the state `known`.

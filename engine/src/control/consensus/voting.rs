@@ -11,7 +11,6 @@ use crate::control::types::directory::Directory;
 use crate::control::types::operation::{Decision, Operation, Outcome, Refusal};
 use crate::control::types::roster::RosterError;
 use crate::control::types::voters::{NextVoters, VOTERS_MAX, VoterChange, VoterError};
-use crate::util::cold::ColdSort;
 use crate::util::flat::FlatMap;
 
 /// How long a node has to offer its store, and how long an offer is trusted.
@@ -120,7 +119,7 @@ impl<S: CoreStore> Core<S> {
                 Vec::new()
             }
         };
-        added.cold_sort();
+        added.sort();
         added.dedup();
         added.retain(|node| !stores.contains_key(node));
         if added.is_empty() && stores == self.core_config.stores && !grows {

@@ -24,7 +24,6 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use crate::base::time::Instant;
 use crate::control::policy::rates::{self, Rate, RoundTrip};
-use crate::util::cold::{ColdCollect, ColdSort};
 use crate::util::flat::FlatMap;
 
 /// How long a silent incarnation is still expected to return.
@@ -161,7 +160,7 @@ impl Detector {
             return false;
         }
         let mut without_quorum = without_quorum.clone();
-        without_quorum.cold_sort();
+        without_quorum.sort();
         let has_changed = was_silent || heard.without_quorum != without_quorum || heard.silent != *silent;
         heard.turns.resize(turns.len(), (0, now));
         for (known, count) in heard.turns.iter_mut().zip(turns).filter(|(known, count)| known.0 != **count) {
@@ -315,7 +314,7 @@ impl Detector {
             Some((replica, heard.rate.ppm()?))
         });
         let rates: Vec<_> = rates.collect();
-        rates::off(&rates).cold_collect()
+        rates::off(&rates).collect()
     }
 }
 

@@ -18,7 +18,6 @@ use crate::base::time::Instant;
 use crate::control::state::State;
 use crate::control::types::order::{Ends, cut_from};
 use crate::protocol::topology::Topology;
-use crate::util::cold::ColdSort;
 use crate::util::flat::FlatMap;
 
 /// How long a cut must last. The links of a node that fails or starts do not all change at once.
@@ -166,7 +165,7 @@ impl Reach {
         let mut times: Vec<Duration> =
             others.filter_map(|other| round_trips.get(&ends_of(node, *other)).copied()).collect();
         times.push(Duration::ZERO);
-        times.cold_sort();
+        times.sort();
         times.get(state.quorum_config().write_quorum().checked_sub(1)?).copied()
     }
 

@@ -53,7 +53,6 @@ use crate::control::state::{Planned, State};
 use crate::control::types::record::{Ask, Change, ChangeKind, Record};
 use crate::protocol::quorum::seal_quorum;
 use crate::protocol::topology::Topology;
-use crate::util::cold::ColdSort;
 use crate::util::flat::FlatMap;
 use crate::util::id_map::IdMap;
 
@@ -248,7 +247,7 @@ impl Planner {
             }
             plan.extend((has_slot && is_new).then_some(planned));
         }
-        plan.cold_sort_by_key(|planned| planned.group);
+        plan.sort_by_key(|planned| planned.group);
         plan
     }
 
@@ -737,7 +736,7 @@ impl View<'_> {
     }
 
     fn planned(&self, kind: ChangeKind, leader: NodeId, mut members: Vec<Member>) -> Planned {
-        members.cold_sort_by_key(|member| member.node);
+        members.sort_by_key(|member| member.node);
         let write_quorum = self.write_quorum().min(members.len());
         Planned {
             group: self.record.active().group,

@@ -23,7 +23,6 @@ use crate::control::types::journal::Event;
 use crate::control::types::order::{Cause, Decision, Move, Notice, OrderError, Reshape, Transfer};
 use crate::control::types::record::Record;
 use crate::protocol::partition::{GROUPS_MAX, Origin, PartitionMap, Successor, first_group};
-use crate::util::cold::ColdSort;
 
 /// How many ids of each partition a restored core skips.
 const IDS_SKIPPED: u32 = 1000;
@@ -99,7 +98,7 @@ impl State {
         }
         let mut siblings: Vec<&Group> =
             self.successors().iter().filter(|other| self.first_of(other.id()) == first).collect();
-        siblings.cold_sort_by_key(|group| group.slots().first);
+        siblings.sort_by_key(|group| group.slots().first);
         siblings
     }
 
@@ -257,7 +256,7 @@ impl State {
         happened.push(notice.event());
         self.groups.retain(|group| !sources.contains(&group.id()));
         self.groups.extend(successors);
-        self.groups.cold_sort_by_key(Group::id);
+        self.groups.sort_by_key(Group::id);
     }
 
     // ---- after a restore ----

@@ -8,7 +8,6 @@ use crate::control::types::journal::{Event, Reason};
 use crate::control::types::operation::{Loss, Outcome, Refusal};
 use crate::control::types::order::Transfer;
 use crate::control::types::record::{Change, ChangeKind, Record};
-use crate::util::cold::ColdSort;
 use crate::util::flat::FlatSet;
 
 impl State {
@@ -20,7 +19,7 @@ impl State {
             let first = group.0 as usize;
             let mut holders: Vec<NodeId> = (first..first + replicas).map(|place| nodes[place % nodes.len()]).collect();
             let leader = holders[0];
-            holders.cold_sort();
+            holders.sort();
             let member = |node: &NodeId| Member { node: *node, incarnation: Some(self.nodes[node].incarnation) };
             let record = Record::new(GroupConfig {
                 group,
@@ -109,7 +108,7 @@ impl State {
         if *kind == ChangeKind::Salvage {
             // They may be members as well.
             missing.extend(self.nodes_of(group).iter().filter_map(|node| self.current(*node)));
-            missing.cold_sort();
+            missing.sort();
             missing.dedup();
         }
         missing.retain(|replica_id| !config.counts(*replica_id));

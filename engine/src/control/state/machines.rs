@@ -16,7 +16,6 @@ use crate::control::types::operation::{Operation, Refusal};
 use crate::control::types::refusal::MachineError;
 use crate::control::types::reserved::{ActiveVersion, Declaration};
 use crate::machine::custom::{ActiveVersions, Machines};
-use crate::util::cold::ColdCollect;
 
 /// What the core has recorded about state machines.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +31,7 @@ impl MachineStatus {
     /// Returns the versions that leaders put into entries.
     #[must_use]
     pub fn active_versions(&self) -> ActiveVersions {
-        self.active().map(|(name, version)| (name.to_owned(), version)).cold_collect()
+        self.active().map(|(name, version)| (name.to_owned(), version)).collect()
     }
 
     /// Returns an active version that is not among `machines`.
@@ -45,8 +44,7 @@ impl MachineStatus {
     /// Returns the operation that a node with these machines has to submit: its declaration, or a first activation.
     #[must_use]
     pub fn next_step(&self, node: NodeId, machines: &Machines) -> Option<Operation> {
-        let own: Declaration =
-            machines.versions().map(|(name, range)| (name.to_owned(), range.into_inner())).cold_collect();
+        let own: Declaration = machines.versions().map(|(name, range)| (name.to_owned(), range.into_inner())).collect();
         if *self.nodes.get(&node)? != own {
             return Some(Operation::declare_machines(node, &own));
         }
@@ -110,7 +108,7 @@ impl State {
         let nodes = nodes.map(|node| (*node, self.keyspace.declaration_of(*node).unwrap_or_default()));
         self.rules()
             .has_machines()
-            .then(|| MachineStatus { activations: activations.cold_collect(), nodes: nodes.cold_collect() })
+            .then(|| MachineStatus { activations: activations.collect(), nodes: nodes.collect() })
     }
 
     pub(super) fn check_activation(&self, name: &str, version: ActiveVersion) -> Result<(), Refusal> {

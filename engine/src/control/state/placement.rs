@@ -12,7 +12,6 @@ use crate::config::GroupConfig;
 use crate::control::types::journal::Event;
 use crate::control::types::order::{Cause, Decision, Move, Notice, Order, OrderError, Reshape, Transfer};
 use crate::control::types::record::{Change, ChangeKind, Record};
-use crate::util::cold::ColdSort;
 
 /// Where a group counts although it was moved away. A failover or a drain ends it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -290,7 +289,7 @@ impl State {
         }
         if let Some(Transfer { from, to }) = step.replica {
             group.nodes.iter_mut().filter(|node| **node == from).for_each(|node| *node = to);
-            group.nodes.cold_sort();
+            group.nodes.sort();
             group.newest = Some(to);
         }
         let preferred = step.leader.map(|moved| moved.to).or(group.preferred);

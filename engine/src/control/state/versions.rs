@@ -9,13 +9,12 @@ use crate::control::legacy::Rules;
 use crate::control::types::journal::Event;
 use crate::control::types::operation::{Operation, Refusal};
 use crate::control::upgrade::{OLDEST, UpgradeStatus, renew};
-use crate::util::cold::ColdCollect;
 
 impl State {
     /// Returns the cluster's feature version and what each node supports.
     #[must_use]
     pub fn upgrade_status(&self) -> UpgradeStatus {
-        UpgradeStatus { version: self.feature_version, target: self.target(), nodes: self.supported().cold_collect() }
+        UpgradeStatus { version: self.feature_version, target: self.target(), nodes: self.supported().collect() }
     }
 
     pub(in crate::control) fn feature_version(&self) -> FeatureVersion {

@@ -30,7 +30,6 @@ use crate::base::planted::{self, rule};
 use crate::base::slots::SlotRange;
 use crate::config::{GroupConfig, MEMBERS_MAX, Member};
 use crate::control::types::JUMP;
-use crate::util::cold::ColdSort;
 
 /// A group's active configuration, pending change and learners.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -381,7 +380,7 @@ impl Record {
         write_quorum: usize,
     ) -> Result<Epoch, ChangeError> {
         self.allows(kind)?;
-        members.cold_sort_by_key(|member| member.node);
+        members.sort_by_key(|member| member.node);
         let is_led = members.iter().any(|member| member.node == leader);
         let is_unique = members.windows(2).all(|pair| pair[0].node != pair[1].node);
         let is_countable = members.len() <= MEMBERS_MAX && (1..=members.len()).contains(&write_quorum);

@@ -19,7 +19,6 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{GroupId, NodeId};
 use crate::config::GroupConfig;
 use crate::control::types::JUMP;
-use crate::util::cold::ColdSort;
 use crate::util::flat::{FlatMap, FlatSet};
 
 pub use crate::base::limits::NODES_MAX;
@@ -229,7 +228,7 @@ pub(in crate::control) fn place(
             *load.entry(node).or_default() += 1;
             nodes.push(node);
         }
-        nodes.cold_sort();
+        nodes.sort();
     }
     placed
 }
@@ -244,13 +243,11 @@ pub(in crate::control) fn shrink(
     let mut load: FlatMap<NodeId, usize> = FlatMap::new();
     groups.iter().flat_map(|(_, nodes)| nodes.iter()).for_each(|node| *load.entry(*node).or_default() += 1);
     for (active, nodes) in groups {
-        nodes.cold_sort_by_key(|node| {
-            (!able.contains(node), !active.has_node(*node), *node != active.leader, load[node])
-        });
+        nodes.sort_by_key(|node| (!able.contains(node), !active.has_node(*node), *node != active.leader, load[node]));
         for node in nodes.drain(replicas.min(nodes.len())..) {
             load.entry(node).and_modify(|held| *held -= 1);
         }
-        nodes.cold_sort();
+        nodes.sort();
     }
 }
 

@@ -43,7 +43,6 @@ use crate::protocol::message::{Append, Fetched, Sealed, StreamId};
 use crate::protocol::quorum::seal_quorum;
 use crate::storage::log::LogFull;
 use crate::storage::replica::{Extended, Replica};
-use crate::util::cold::ColdSort;
 
 /// The state of a candidate beside its replica.
 #[derive(Debug, Hash)]
@@ -99,9 +98,9 @@ impl Candidate {
     /// is no such set whose best log can be fetched. Never the second best of a set: that one may lack what is committed.
     fn best(&self, is_reachable: impl Fn(ReplicaId) -> bool) -> Option<Answer> {
         let mut answers = self.answers.clone();
-        answers.cold_sort_by(|one, other| other.tail.cmp(&one.tail).then(one.from.node.cmp(&other.from.node)));
+        answers.sort_by(|one, other| other.tail.cmp(&one.tail).then(one.from.node.cmp(&other.from.node)));
         if planted::is(rule::STAMP_BEFORE_LENGTH) {
-            answers.cold_sort_by_key(|answer| (core::cmp::Reverse(answer.tail.index), answer.from.node));
+            answers.sort_by_key(|answer| (core::cmp::Reverse(answer.tail.index), answer.from.node));
         }
         if let Seals::Left { replicas, were, .. } = &self.seals {
             let are_learners = *were == Were::Learners;

@@ -33,7 +33,6 @@ use crate::machine::command::Command;
 use crate::machine::extension::transaction;
 use crate::storage::log::Log;
 use crate::storage::replica::{Replica, Stop, apply};
-use crate::util::cold::ColdSort;
 use crate::util::lazy_box::LazyBox;
 
 use crate::group::{Allowance, Level, Shared};
@@ -121,7 +120,7 @@ impl OrphanedWrites {
             self.order.push_back(Orphan { key, id: read.id, origin: Origin::Read(read.slot, read.time) });
         }
         // Stable, so a write stays before its reads.
-        self.order.make_contiguous().cold_sort_by_key(|left| left.id.index);
+        self.order.make_contiguous().sort_by_key(|left| left.id.index);
     }
 
     /// Gives a leader the writes that are in its log, and ends the others.

@@ -15,7 +15,6 @@ use super::shared::{Class, SharedWaiting, Timer};
 use super::waiter::{Clock, Rules, Waiter};
 use crate::base::ids::GroupId;
 use crate::base::time::Instant;
-use crate::util::cold::ColdSort;
 use crate::util::lazy_box::Empty;
 use crate::util::wheel::TimerId;
 
@@ -141,7 +140,7 @@ impl Table {
             matches(waiter.kind.rules()).then_some(WaiterKey { number: waiter.number, row })
         });
         let mut keys: Vec<WaiterKey> = keys.collect();
-        keys.cold_sort();
+        keys.sort();
         keys
     }
 

@@ -9,7 +9,6 @@ use super::DIGEST_KIND;
 use super::map::section::{self, Changes, Detached, Encode, Freeing, Section};
 use crate::base::planted;
 use crate::machine::keys::kv::digest_of_record;
-use crate::util::cold::ColdCollect;
 
 /// Counted for each timer.
 const TIMER_BYTES: usize = 64;
@@ -151,8 +150,8 @@ impl<'de> Deserialize<'de> for Timers {
         let by_id = BTreeMap::<u64, u64>::deserialize(deserializer)?;
         let digest = by_id.iter().map(|(id, deadline)| digest_of(*id, *deadline)).fold(0, u64::wrapping_add);
         let timed = by_id.iter().filter(|(_, deadline)| **deadline != DEFERRED);
-        let by_deadline = timed.map(|(id, deadline)| (*deadline, *id)).cold_collect();
-        let deferred = by_id.iter().filter(|(_, deadline)| **deadline == DEFERRED).map(|(id, _)| *id).cold_collect();
+        let by_deadline = timed.map(|(id, deadline)| (*deadline, *id)).collect();
+        let deferred = by_id.iter().filter(|(_, deadline)| **deadline == DEFERRED).map(|(id, _)| *id).collect();
         Ok(Self { by_id, by_deadline, deferred, digest, changes: Changes::default() })
     }
 }

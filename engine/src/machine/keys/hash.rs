@@ -10,7 +10,6 @@ use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op, items};
-use crate::util::cold::ColdCollect;
 
 const FIELD_NOT_INTEGER: &str = "ERR hash value is not an integer";
 const FIELD_NOT_FLOAT: &str = "ERR hash value is not a float";
@@ -43,7 +42,7 @@ fn has_room_for<'a>(fields: Fields<'_>, pairs: impl Iterator<Item = (&'a [u8], &
     if len + pairs.clone().map(|(field, value)| len_of(field, value)).sum::<usize>() <= HASH_BYTES_MAX {
         return true;
     }
-    let last: BTreeMap<&[u8], &[u8]> = pairs.cold_collect();
+    let last: BTreeMap<&[u8], &[u8]> = pairs.collect();
     let freed = last.keys().filter_map(|field| fields.value(field).map(|value| len_of(field, value))).sum::<usize>();
     len - freed + last.iter().map(|(field, value)| len_of(field, value)).sum::<usize>() <= HASH_BYTES_MAX
 }

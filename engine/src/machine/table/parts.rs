@@ -7,7 +7,6 @@ use super::{AnyTable, Changed, Record, Table};
 use crate::base::ids::Slot;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::precopy::{Collection, Page, Precopy, Trackers, push_item_with};
-use crate::util::cold::ColdSort;
 
 /// Names a record, or an element of a large one. A record's elements follow it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -136,7 +135,7 @@ pub(in crate::machine) struct SlotRecords<'a> {
 impl<'a> SlotRecords<'a> {
     pub(in crate::machine) fn new(slot: Slot, tables: impl Iterator<Item = &'a dyn Divisible>) -> Self {
         let mut tables: Vec<_> = tables.filter(|table| table.has(slot)).collect();
-        tables.cold_sort_by_key(|table| table.kind());
+        tables.sort_by_key(|table| table.kind());
         Self { slot, tables }
     }
 

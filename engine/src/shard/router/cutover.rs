@@ -21,7 +21,6 @@ use crate::base::ids::GroupId;
 use crate::base::time::Instant;
 use crate::protocol::partition::PartitionMap;
 use crate::shard::versions::Versions;
-use crate::util::cold::ColdSort;
 
 /// The core announces all successors together, unless it was restored and some are still uncertain.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
@@ -130,7 +129,7 @@ impl<O: Copy> Router<O> {
                 taken.push((parked, action));
             }
         }
-        taken.cold_sort_by_key(|(parked, _)| parked.deadline);
+        taken.sort_by_key(|(parked, _)| parked.deadline);
         unparked.extend(taken.into_iter().map(|(parked, action)| (parked.origin, parked.task, action)));
     }
 

@@ -19,7 +19,6 @@ use crate::base::planted;
 use crate::base::time::Instant;
 use crate::group::output::Token;
 use crate::protocol::serial::Serial;
-use crate::util::cold::ColdSort;
 use crate::util::sync::hardware::{prefetch_all_for_write, touch_all};
 
 /// Who executes a request.
@@ -232,7 +231,7 @@ impl<O: Copy> Requests<O> {
             (row.request?.group == group && row.ticket.is_none()).then_some((deadline, index))
         };
         let mut arrivals: Vec<_> = self.rows.iter().enumerate().filter_map(arrival).collect();
-        arrivals.cold_sort();
+        arrivals.sort();
         for (deadline, index) in arrivals {
             let row = &mut self.rows[index];
             row.ticket = Some(self.lanes.close_for(group, None));

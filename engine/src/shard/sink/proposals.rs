@@ -26,7 +26,6 @@ use crate::machine::idempotency::source::source_in;
 use crate::machine::keys::kv::{Captured, CapturedEffect};
 use crate::machine::proposed::settling;
 use crate::machine::state::Preview;
-use crate::util::cold::ColdCollect;
 
 /// A group's unsettled writes, queued by key and by source.
 #[derive(Debug, Default)]
@@ -203,7 +202,7 @@ impl Proposals {
         next.into_iter().for_each(|index| self.look_at(index));
         let Proposal { keys, effects, is_retried, outcome, .. } = proposal;
         let effects: BTreeMap<&[u8], &Option<Captured>> =
-            effects.iter().map(|(key, after)| (&key[..], after)).cold_collect();
+            effects.iter().map(|(key, after)| (&key[..], after)).collect();
         let is_equal = |key: &[u8]| match (&outcome, effects.get(key)) {
             (None, _) => false,
             (Some((Ok(()), _)), Some(after)) => {

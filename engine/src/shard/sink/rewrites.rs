@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Guard, Refused, Row};
 use crate::base::ids::LogIndex;
-use crate::util::cold::ColdCollect;
 
 /// A host retries no more refused rows than this.
 const POSTPONED_MAX: usize = 64 << 10;
@@ -84,7 +83,7 @@ impl Rewrites {
 
     /// Ends the rewrites of a batch, except those of its refused rows.
     pub(super) fn on_written(&mut self, guard: &Guard, refused: &[Refused]) {
-        let refused: BTreeSet<&[u8]> = refused.iter().map(|row| &row.key[..]).cold_collect();
+        let refused: BTreeSet<&[u8]> = refused.iter().map(|row| &row.key[..]).collect();
         for (key, due) in &guard.rewrites {
             if self.keys.get(key) == Some(due) && !refused.contains(&**key) {
                 self.keys.remove(key);

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Refused, Row};
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
-use crate::util::cold::ColdCollect;
 
 /// Begins the reason for a committed row that the database has listed for retries.
 pub const SET_ASIDE: &str = "set aside for a retry: ";
@@ -39,7 +38,7 @@ impl SetAside {
     }
 
     pub(super) fn on_written(&mut self, refused: &[Refused]) {
-        let refused_keys: BTreeSet<&[u8]> = refused.iter().map(|row| &row.key[..]).cold_collect();
+        let refused_keys: BTreeSet<&[u8]> = refused.iter().map(|row| &row.key[..]).collect();
         for (key, is_proposed) in core::mem::take(&mut self.sent) {
             let is_unchanged = is_proposed && refused_keys.contains(&*key);
             if !is_unchanged {

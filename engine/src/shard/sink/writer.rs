@@ -12,7 +12,6 @@ use crate::base::slots::slot_of;
 use crate::engine::Engine;
 use crate::machine::keys::kv::{Captured, CapturedEffect};
 use crate::machine::read_through::Pin;
-use crate::util::cold::{ColdCollect, ColdSort};
 
 pub(super) struct Writer<'a> {
     pub(super) settings: &'a Settings,
@@ -43,7 +42,7 @@ impl Writer<'_> {
         let owed = self.set_aside.keys_after(slot, after).filter(|key| !self.engine.is_read_through(key));
         keys.extend(owed.take(max).map(Box::from));
         if keys.len() > live_len {
-            keys.cold_sort();
+            keys.sort();
             keys.dedup();
             keys.truncate(max);
         }
@@ -100,8 +99,7 @@ impl Writer<'_> {
             return;
         }
         let Some((kv, clock)) = self.engine.whole_keys(self.group) else { return };
-        let mut owed: BTreeSet<&[u8]> =
-            keys.iter().map(|key| &key[..]).filter(|key| self.set_aside.has(key)).cold_collect();
+        let mut owed: BTreeSet<&[u8]> = keys.iter().map(|key| &key[..]).filter(|key| self.set_aside.has(key)).collect();
         for (key, _) in effects.iter() {
             owed.remove(key.as_slice());
         }

@@ -17,7 +17,6 @@ use crate::machine::versions::clock::{Actor, Clock, Dot};
 use crate::machine::versions::codec::Bytes;
 use crate::machine::versions::store::Store;
 use crate::machine::versions::write::Write;
-use crate::util::cold::ColdSort;
 
 /// The memory of a write, an overlay and a stream, beyond keys, values and clocks: queues and trees are half empty.
 const WRITE_BYTES: usize = 2 * size_of::<Held>() + 64;
@@ -134,7 +133,7 @@ impl Pending {
             .iter()
             .flat_map(|(id, (_, stream))| stream.held().map(|held| (held.arrival, (*id, &held.write))));
         let mut held: Vec<_> = held.collect();
-        held.cold_sort_by_key(|(arrival, _)| *arrival);
+        held.sort_by_key(|(arrival, _)| *arrival);
         held.into_iter().map(|(_, write)| write).collect()
     }
 

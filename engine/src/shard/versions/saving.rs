@@ -20,7 +20,6 @@ use crate::machine::versions::store::Store;
 use crate::machine::versions::write::Write;
 use crate::storage::wal::record::Head;
 use crate::storage::wal::{Batch, Heir, WalError};
-use crate::util::cold::ColdSort;
 use crate::util::flat::FlatMap;
 
 /// The order of the variants and of their fields is part of the format.
@@ -162,7 +161,7 @@ impl Versions {
                 .into_iter()
                 .flat_map(|(id, writes)| writes.into_iter().map(move |(at, write)| (at, (id, write))));
             let mut writes: Vec<_> = writes.collect();
-            writes.cold_sort_by_key(|(arrival, _)| *arrival);
+            writes.sort_by_key(|(arrival, _)| *arrival);
             for (_, (id, write)) in writes {
                 let Some(owner) = owners.get(id.slot) else { continue };
                 let is_pending = |store: &&Store| write.n > Logged::of(store.clock(id.slot), id.actor).last();

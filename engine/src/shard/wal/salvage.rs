@@ -19,7 +19,6 @@ use crate::group::SavedGroup;
 use crate::machine::snapshot::SnapshotSender;
 use crate::protocol::quorum::seal_quorum;
 use crate::storage::wal::record::{Beginning, Head};
-use crate::util::cold::ColdSort;
 use crate::util::flat::FlatSet;
 
 const CHUNK_BYTES: usize = 1 << 20;
@@ -59,14 +58,14 @@ impl Salvage {
     #[must_use]
     pub fn into_groups(self) -> Vec<Salvaged> {
         let mut groups: Vec<Salvaged> = self.groups.into_values().collect();
-        groups.cold_sort_by_key(|group| Reverse((group.best.replica.last(), group.best.id)));
+        groups.sort_by_key(|group| Reverse((group.best.replica.last(), group.best.id)));
         let mut chosen: Vec<Salvaged> = Vec::new();
         for group in groups {
             if !chosen.iter().any(|later| later.slots().overlaps(group.slots())) {
                 chosen.push(group);
             }
         }
-        chosen.cold_sort_by_key(|group| group.slots().first);
+        chosen.sort_by_key(|group| group.slots().first);
         chosen
     }
 }

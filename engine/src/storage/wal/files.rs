@@ -18,7 +18,6 @@ use super::WalError;
 use super::batch::{BLOCK_BYTES, Batch, Header, LAYOUT_BITS, Place};
 use super::tail::{SECTOR_BYTES, Tail, is_blank};
 use crate::base::planted::{self, durability};
-use crate::util::cold::ColdSort;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 /// What a reader keeps of its buffer. The first batch of a checkpoint can hold a whole log.
@@ -115,7 +114,7 @@ impl Writer {
         if batch.ends_checkpoint {
             let mut earlier = disk.files()?;
             earlier.retain(|file| *file < self.end.file);
-            earlier.cold_sort();
+            earlier.sort();
             earlier.into_iter().try_for_each(|file| disk.remove(file))?;
         }
         self.has_failed = false;

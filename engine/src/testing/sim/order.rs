@@ -19,7 +19,6 @@ use core::cmp::Ordering;
 use super::key::{Asked, Generation, Held, KeyModel, KeyOp, Open, Seen};
 use crate::base::ids::LogIndex;
 use crate::testing::history::{Model as _, Operation};
-use crate::util::cold::ColdSort;
 
 /// The result of the check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +36,7 @@ pub(super) enum Verdict {
 /// Checks whether log order linearizes a generation, in at most `steps_max` steps.
 pub(super) fn explain(generation: &Generation, steps_max: u64) -> Verdict {
     let mut answered: Vec<_> = generation.answered.iter().collect();
-    answered.cold_sort_by_key(|(index, operation)| (*index, operation.op.asked == Asked::Get, operation.called));
+    answered.sort_by_key(|(index, operation)| (*index, operation.op.asked == Asked::Get, operation.called));
     let mut last_call = 0;
     for (_, operation) in &answered {
         if operation.returned.is_some_and(|returned| returned < last_call) {
@@ -86,7 +85,7 @@ fn kinds_of(answered: &[&(LogIndex, Operation<KeyOp>)], open: &[Open]) -> Vec<Ki
         }
     }
     for kind in &mut kinds {
-        kind.least.cold_sort();
+        kind.least.sort();
     }
     kinds
 }

@@ -11,7 +11,6 @@ use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::group::{self, Level};
 use crate::testing::history::{Operation, is_linearizable};
-use crate::util::cold::ColdSort;
 use crate::util::flat::{FlatMap, FlatSet};
 
 /// How many keys, fields and records the scrub may have to check before it finds a flipped byte.
@@ -229,6 +228,6 @@ fn is_decided(key: &str, generation: &Generation, level: Level) -> bool {
 /// Formats a history for a failure message.
 fn listing(history: &[Operation<KeyOp>]) -> String {
     let mut lines: Vec<&Operation<KeyOp>> = history.iter().collect();
-    lines.cold_sort_by_key(|operation| operation.called);
+    lines.sort_by_key(|operation| operation.called);
     lines.iter().map(|operation| format!("{operation:?}\n")).collect()
 }

@@ -4,7 +4,6 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use quorate_engine::cold::ColdSort as _;
 use quorate_engine::control::balance::Preference;
 use quorate_engine::ids::NodeId;
 
@@ -112,7 +111,7 @@ pub(super) fn core_nodes(config: &Config) -> Vec<u64> {
             _ => Some((id?, None)),
         })
         .collect();
-    nodes.cold_sort();
+    nodes.sort();
     if nodes.iter().any(|(_, mark)| *mark == Some(true)) {
         return nodes.into_iter().filter(|(_, mark)| *mark == Some(true)).map(|(id, _)| id).collect();
     }

@@ -10,7 +10,6 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
-use quorate_engine::cold::ColdSort as _;
 use thiserror::Error;
 
 use super::keys::{CPUS_MAX, FILE_BYTES_MAX, Key, LOG_SHARE, PEERS_MAX, PORT_DISTANCE};
@@ -495,7 +494,7 @@ impl ConfigErrors {
     /// Sorts and bounds `errors`, which must not be empty. `more` errors were counted and not kept.
     pub(super) fn new(mut errors: Vec<ConfigError>, more: usize, source: Option<Arc<SourceText>>) -> Self {
         assert!(!errors.is_empty(), "a configuration without errors is not refused");
-        errors.cold_sort_by_key(|error| match &error.origin {
+        errors.sort_by_key(|error| match &error.origin {
             Origin::WholeFile(_) => (0, 0, 0),
             Origin::File(place) => (1, place.line, place.column),
             Origin::Environment(_) => (2, 0, 0),

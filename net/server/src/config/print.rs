@@ -4,7 +4,6 @@
 
 use std::fmt::Write as _;
 
-use quorate_engine::cold::ColdCollect as _;
 use serde_json::{Map, Value as Json, json};
 
 use super::check::write_quorum;
@@ -73,13 +72,13 @@ pub fn reference() -> String {
 pub fn json_schema() -> Json {
     let object = |section: &str| {
         let rows = || KEYS.iter().filter(move |key| key.section == section);
-        let properties: Map<String, Json> = rows().map(|key| (key.name.to_owned(), key_schema(key))).cold_collect();
+        let properties: Map<String, Json> = rows().map(|key| (key.name.to_owned(), key_schema(key))).collect();
         let required: Vec<&str> =
             rows().filter(|key| matches!(key.default, Fallback::Required(_))).map(|key| key.name).collect();
         json!({"type": "object", "properties": properties, "required": required, "additionalProperties": false})
     };
     let mut properties: Map<String, Json> =
-        SECTIONS.iter().map(|(section, _)| ((*section).to_owned(), object(section))).cold_collect();
+        SECTIONS.iter().map(|(section, _)| ((*section).to_owned(), object(section))).collect();
     properties.insert(PEERS.to_owned(), json!({"type": "array", "maxItems": PEERS_MAX, "items": object(PEERS)}));
     json!({
         "$schema": "https://json-schema.org/draft/2020-12/schema",

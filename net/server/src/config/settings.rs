@@ -9,7 +9,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_engine::cold::ColdSort as _;
 use quorate_engine::control::balance::{BalanceSettings, LeaderPolicy};
 use quorate_engine::control::roster::ListenerAddresses;
 use quorate_engine::flat::FlatMap;
@@ -391,7 +390,7 @@ impl Settings {
     #[must_use]
     pub fn node_ids(&self) -> Vec<NodeId> {
         let mut ids: Vec<NodeId> = self.peers.iter().map(|peer| peer.id).chain([self.node.id]).collect();
-        ids.cold_sort();
+        ids.sort();
         ids
     }
 

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_client::wire;
-use quorate_engine::cold::ColdCollect;
 use quorate_engine::config::{Config as EngineConfig, ConfigError as EngineConfigError, Placement};
 use quorate_engine::config::{GroupConfig, Settings as EngineSettings};
 use quorate_engine::control::directory::Location;
@@ -353,5 +352,5 @@ fn addresses(settings: &Settings, own: &Location) -> BTreeMap<NodeId, NodeAddres
         };
         (peer.id, addresses)
     });
-    others.chain(NodeAddresses::of(own).map(|own| (settings.node().id, own))).cold_collect()
+    others.chain(NodeAddresses::of(own).map(|own| (settings.node().id, own))).collect()
 }

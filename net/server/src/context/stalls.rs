@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_engine::cold::ColdSort as _;
 use quorate_engine::ids::CpuId;
 use quorate_engine::scheduler::Job;
 use quorate_engine::time::{Instant, nanos};
@@ -92,7 +91,7 @@ impl Stalls {
     pub(crate) fn events(&self) -> Vec<Event> {
         let events = self.record.lock().events;
         let mut events: Vec<Event> = events.into_iter().flatten().flatten().collect();
-        events.cold_sort_by_key(|event| std::cmp::Reverse(event.latest.unix_ms));
+        events.sort_by_key(|event| std::cmp::Reverse(event.latest.unix_ms));
         events
     }
 

@@ -22,7 +22,6 @@ mod rejections;
 
 use std::time::Duration;
 
-use quorate_engine::cold::ColdSort;
 use quorate_engine::ids::{CpuId, GroupId, Incarnation, NodeId, ReplicaId};
 use quorate_engine::partition::first_group;
 use quorate_engine::slots::SlotMap;
@@ -123,7 +122,7 @@ impl Peers {
                 self.nodes.push(PeerNode::new(node, facts.node < node));
             }
         }
-        self.nodes.cold_sort_by_key(|peer| peer.node);
+        self.nodes.sort_by_key(|peer| peer.node);
         (lost, over)
     }
 

@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_engine::cold::ColdCollect;
 use quorate_engine::ids::Slot;
 use quorate_engine::router::Route;
 use quorate_engine::serving::{Code, Failed};
@@ -125,7 +124,7 @@ fn clients(front: &Front) -> impl Iterator<Item = (ConnId, &Resp)> {
 /// Ends the blocking commands that must not outlast the stage.
 fn unblock(shard: &mut Shard, front: &mut Front) {
     let blocked = clients(front).filter(|&(_, resp)| resp.must_unblock(front.env.stage));
-    let blocked: BTreeSet<ConnId> = blocked.map(|(conn, _)| conn).cold_collect();
+    let blocked: BTreeSet<ConnId> = blocked.map(|(conn, _)| conn).collect();
     if !blocked.is_empty() {
         let is_blocked = |origin: Origin| matches!(origin, Origin::Resp { conn, .. } if blocked.contains(&conn));
         for (origin, slot) in shard.unblock(front, is_blocked) {

@@ -11,7 +11,6 @@ use std::collections::VecDeque;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate_engine::changes::ChangeId;
-use quorate_engine::cold::ColdCollect;
 use quorate_engine::feed::{self, Cursor};
 use quorate_engine::ids::GroupId;
 use serde_json::{Map, Value};
@@ -170,7 +169,7 @@ impl Event {
         Self {
             key: event.field("key").map(Box::from),
             change: group.zip(event.field("id").and_then(|id| ChangeId::parse(id, 0))),
-            line: format!("data: {}\n", Value::Object(object.cold_collect::<Map<_, _>>())).into(),
+            line: format!("data: {}\n", Value::Object(object.collect::<Map<_, _>>())).into(),
         }
     }
 

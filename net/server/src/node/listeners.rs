@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use quorate_engine::cold::ColdSort;
 use quorate_engine::ids::CpuId;
 
 use super::binder::Binder;
@@ -91,7 +90,7 @@ fn addresses_of(facts: &Facts, service: ListenerName, cpu: CpuId) -> Vec<(Addres
     let mut addresses: Vec<(Address, PortSharing)> = base.into_iter().collect();
     addresses.push((Address::Tcp(listen.of_cpu(service, cpu)), PortSharing::Exclusive));
     // A node that waits for the ports of a running one must not get half of its clients meanwhile.
-    addresses.cold_sort_by_key(|(_, port)| *port == PortSharing::Shared);
+    addresses.sort_by_key(|(_, port)| *port == PortSharing::Shared);
     addresses.extend(base_socket.map(|path| (Address::Unix(path), PortSharing::Exclusive)));
     addresses.extend(listen.unix_socket(service, Some(cpu)).map(|path| (Address::Unix(path), PortSharing::Exclusive)));
     addresses

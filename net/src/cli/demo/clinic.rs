@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quorate_engine::cold::ColdCollect as _;
 use quorate_engine::slots::slot_of;
 
 use super::desk::are_equal;
@@ -121,7 +120,7 @@ struct Ward {
 
 impl Ward {
     fn new(cluster: &LocalCluster, patients: u32, seed: u64) -> Result<Self, Failure> {
-        let chart = (1..=patients).map(|patient| (format!("patient:{patient}"), String::new())).cold_collect();
+        let chart = (1..=patients).map(|patient| (format!("patient:{patient}"), String::new())).collect();
         Ok(Self { clinics: connect(cluster)?, chart, random: Random::new(seed), reads: 0, wrong: 0 })
     }
 

@@ -20,7 +20,6 @@ use std::collections::VecDeque;
 
 use crate::base::ids::{GroupId, NodeId};
 use crate::control::types::order::{Move, Transfer};
-use crate::util::cold::ColdSort;
 use crate::util::flat::{FlatMap, FlatSet};
 
 /// How many groups of a node are compared to choose the one that moves.
@@ -276,7 +275,7 @@ impl<'a> Layout<'a> {
             let led = movable.filter_map(|group| Some((self.groups[*group].leader?, *group)));
             let no_worse = led.filter(|(leader, group)| self.rank(*group, to) <= self.rank(*group, *leader));
             leaders.extend(no_worse.map(|(leader, group)| (leader, Some(group))));
-            leaders.cold_sort_by_key(|(leader, _)| Reverse(self.leaders.of[*leader]));
+            leaders.sort_by_key(|(leader, _)| Reverse(self.leaders.of[*leader]));
         }
         let holders = (unit != Unit::Leader).then(|| self.replicas.descending().map(|node| (node, None)));
         leaders.into_iter().chain(holders.into_iter().flatten())
@@ -374,10 +373,10 @@ fn moves_between(before: &Placed, after: &Group<'_>, holders: &[Holder]) -> Vec<
     let id = |node: &usize| holders[*node].id;
     let leader = after.leader.as_ref().map(id);
     let mut added: Vec<NodeId> = after.nodes.iter().map(id).filter(|node| !before.nodes.contains(node)).collect();
-    added.cold_sort_by_key(|node| Some(*node) != leader);
+    added.sort_by_key(|node| Some(*node) != leader);
     let is_removed = |node: &NodeId| after.nodes.iter().all(|kept| id(kept) != *node);
     let mut removed: Vec<NodeId> = before.nodes.iter().copied().filter(is_removed).collect();
-    removed.cold_sort_by_key(|node| !before.uncopied.contains(node));
+    removed.sort_by_key(|node| !before.uncopied.contains(node));
     let mut leader = before.leader.zip(leader).filter(|(from, to)| from != to).map(|(from, to)| Transfer { from, to });
     let replicas = removed.into_iter().zip(added).map(|(from, to)| Some(Transfer { from, to }));
     let mut moves: Vec<Move> = replicas.map(|replica| Move { group, replica, leader: leader.take() }).collect();

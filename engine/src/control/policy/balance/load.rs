@@ -21,7 +21,6 @@ use crate::base::time::Instant;
 use crate::control::policy::network::Reach;
 use crate::control::state::State;
 use crate::protocol::load::{CpuLoad, GroupLoad};
-use crate::util::cold::ColdSort;
 use crate::util::flat::FlatMap;
 
 /// Fewer samples say too little about where the load of a part is.
@@ -366,7 +365,7 @@ impl Relief<'_> {
             Some((self.loads.cpu_of(self.state, self.now, of.group, holder.id)?.1.busy_permille, moved, holder.id))
         };
         let mut targets: Vec<(u64, u64, NodeId)> = self.holders.iter().filter_map(target).collect();
-        targets.cold_sort();
+        targets.sort();
         let samples: Vec<Slot> = of.slots.iter().copied().filter(|slot| active.slots.contains(*slot)).collect();
         let fits = |parts: &usize| {
             targets[..parts - 1].iter().all(|(busy, moved, _)| busy + moved / (*parts as u64) < self.capacity)

@@ -18,7 +18,6 @@ use crate::base::time::Instant;
 use crate::config::GroupConfig;
 use crate::control::policy::detector::Detector;
 use crate::control::state::State;
-use crate::util::cold::ColdSort;
 use crate::util::flat::FlatMap;
 
 /// The current reports, at most one for each group.
@@ -60,7 +59,7 @@ impl QuorumReports {
         let reachable_at = |node| detector.returned_at(node).map_or(first_at, |at| at.saturating_add(timeout));
         // The leader counts itself. A node that the quorum does not need must not delay the verdict by coming and going.
         let mut times: Vec<Instant> = alive.map(reachable_at).chain([Instant(0)]).collect();
-        times.cold_sort();
+        times.sort();
         let write_quorum = active.write_quorum.min(state.quorum_config().write_quorum());
         let earliest = known.and_then(|report| report.earliest).unwrap_or(now.saturating_add(timeout / 3));
         let counts_after = times.get(write_quorum.saturating_sub(1)).map(|at| earliest.max(*at));

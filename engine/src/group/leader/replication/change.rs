@@ -26,7 +26,6 @@ use crate::group::replication::progress::{Peer, Progress};
 use crate::group::waiting::RETRY_AFTER;
 use crate::protocol::message::Sealed;
 use crate::protocol::quorum::nth_largest;
-use crate::util::cold::ColdSort;
 
 /// A configuration change that keeps the same leader.
 #[derive(Debug, Hash)]
@@ -108,7 +107,7 @@ impl Replication {
         let members = config.members.iter().chain(change.iter().flat_map(|config| &config.members));
         let nodes = members.map(|member| member.node).chain(learners.iter().map(|learner| learner.node));
         let mut wanted: Vec<NodeId> = nodes.filter(|node| *node != net.me().node).collect();
-        wanted.cold_sort();
+        wanted.sort();
         wanted.dedup();
         self.peers.retain(|peer| wanted.contains(&peer.node));
         // The peers of a thousand groups then take half as many pages of memory.

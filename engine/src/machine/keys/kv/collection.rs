@@ -22,7 +22,6 @@ use crate::base::ids::Slot;
 use crate::machine::command::push_item;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::precopy::{self, Changed, Precopy, Step, Trackers};
-use crate::util::cold::ColdSort;
 use crate::util::sync::hardware::{touch, touch_all};
 
 /// Bytes counted for each record beside its encoding: its share of the tree.
@@ -472,7 +471,7 @@ fn index_scores(records: Sorted<'_>) -> Tree {
     // Of two scores for one member, the higher is kept, as if they were put in order.
     names.sort_unstable_by_key(|(hash, _)| *hash);
     for colliding in names.chunk_by_mut(|one, other| one.0 == other.0).filter(|names| names.len() > 1) {
-        colliding.cold_sort_by_key(|&(_, name)| (&name[SCORE_BYTES..], Reverse(name)));
+        colliding.sort_by_key(|&(_, name)| (&name[SCORE_BYTES..], Reverse(name)));
     }
     names.dedup_by_key(|&mut (hash, name)| (hash, &name[SCORE_BYTES..]));
     for batch in names.chunks(PREFETCHED_LEN) {

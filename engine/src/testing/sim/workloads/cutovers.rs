@@ -9,7 +9,6 @@ use crate::control::balance::{Order, Reshape, describe};
 use crate::testing::sim::Sim;
 use crate::testing::sim::plan::{MS, Plan};
 use crate::testing::sim::swarm::Feature;
-use crate::util::cold::ColdSort;
 
 /// The seeds in which groups are split and merged, if there is a consistent core.
 pub const CUTOVER_SEEDS: Range<u64> = 8_000_000..9_000_000;
@@ -42,7 +41,7 @@ impl Sim {
         let reshape = if self.rng.bool() {
             let mut at: Vec<Slot> =
                 (0..self.rng.u8(1..=2)).map(|_| Slot(self.rng.u16(slots.first.0..=slots.last.0))).collect();
-            at.cold_sort();
+            at.sort();
             Reshape::Split { group, at, leaders: Vec::new() }
         } else {
             let mut records = self.core.iter().flat_map(|core| core.state.groups());

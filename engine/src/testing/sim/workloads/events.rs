@@ -25,7 +25,6 @@ use crate::machine::command::{Command, Op};
 use crate::machine::events::reply::{Admission, EventInfo, Page, Pending, WriteResult};
 use crate::machine::events::{self, Heartbeat, LatePolicy, List, MissingPolicy, NewEvent, StreamOptions};
 use crate::testing::sim::names::Names;
-use crate::util::cold::ColdSort;
 
 const SOURCES: [&[u8]; 8] = [b"a", b"b", b"c", b"d", b"e", b"f", b"g", b"h"];
 /// The event time that one round of events spans.
@@ -274,7 +273,7 @@ impl Producer {
         if self.is_orderly {
             let heartbeat = |(source, sequence)| Step::Heartbeat { source, ts: self.base + ROUND_NS, sequence };
             steps.extend(self.sequences.into_iter().enumerate().map(heartbeat));
-            events.cold_sort();
+            events.sort();
             self.sent.expected.extend(events.iter().map(|event| event.id.clone()));
         }
         self.rng.shuffle(&mut steps);

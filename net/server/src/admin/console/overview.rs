@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quorate_engine::cold::ColdSort as _;
 use quorate_engine::control::balance::{Progress, Reshape};
 use quorate_engine::control::record::ChangeKind;
 use quorate_engine::control::tolerance::Tolerance;
@@ -132,7 +131,7 @@ impl<'a> Overview<'a> {
         let replicas = shared.exchange.quorums.config(facts).replicas();
         let evidence = Evidence::new(nodes.collect(), &reports, moves, replicas);
         let mut groups: Vec<Group> = survey.groups.iter().map(|update| evidence.group(update)).collect();
-        groups.cold_sort_by_key(|group| group.slots);
+        groups.sort_by_key(|group| group.slots);
         Self {
             cluster: &facts.settings.cluster().id,
             node: facts.node,

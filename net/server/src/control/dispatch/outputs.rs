@@ -1,6 +1,5 @@
 //! Performs the local core's outputs, for other nodes and then for this one.
 
-use quorate_engine::cold::ColdSort as _;
 use quorate_engine::control::consensus::CoreOutput;
 use quorate_engine::control::founding::Founding;
 use quorate_engine::control::record::ConfigUpdate;
@@ -21,7 +20,7 @@ impl Control {
         self.publish_state();
         let mut outputs = self.core.take_outputs();
         // A node learns its groups before its incarnation, or it would look ready with nothing to copy.
-        outputs.cold_sort_by_key(|output| matches!(output, CoreOutput::Registered { .. }));
+        outputs.sort_by_key(|output| matches!(output, CoreOutput::Registered { .. }));
         let mut outputs = outputs.into_iter().peekable();
         while let Some(output) = outputs.next().filter(|_| !self.has_failed()) {
             let Self { env, net, core, .. } = self;

@@ -20,7 +20,6 @@
 
 use std::collections::BTreeMap;
 
-use quorate_engine::cold::ColdCollect as _;
 use quorate_engine::control::consensus::CoreConfig;
 use quorate_engine::ids::NodeId;
 
@@ -50,7 +49,7 @@ pub(super) enum Outcome {
 
 impl Bootstrap {
     pub(super) fn new(own: (NodeId, u64), nodes: &[NodeId]) -> Self {
-        Self { own, nodes: nodes.to_vec(), reported: std::iter::once(own).cold_collect(), core_config: None }
+        Self { own, nodes: nodes.to_vec(), reported: std::iter::once(own).collect(), core_config: None }
     }
 
     /// Records the store number of a node that is ready to bootstrap.

@@ -1,6 +1,5 @@
 //! The state of a node as JSON, and the replies that are made of it.
 
-use quorate_engine::cold::ColdSort;
 use quorate_engine::ids::{Incarnation, NodeId};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::router::{Route, RoutingTable};
@@ -49,14 +48,14 @@ pub(crate) fn report(cpu: CpuView<'_>) -> String {
     let own = NodeEntry { note: (!notes.is_empty()).then(|| notes.join("; ")), ..own };
     let others = cpu.peers.states().map(|(node, incarnation, is_up)| entry(node.0, incarnation, is_up));
     let mut nodes: Vec<NodeEntry> = others.chain([own]).collect();
-    nodes.cold_sort_by_key(|node| node.id);
+    nodes.sort_by_key(|node| node.id);
     let groups = cpu.shard.engine().status();
     // A group that the core has not formed yet may come here.
     let groups =
         groups.iter().filter(|status| cpu.shard.table().get(status.group).is_none() || cpu.shard.holds(status.group));
     let mut groups: Vec<GroupEntry> =
         groups.map(|status| group(status, cpu.shard.table(), cpu.env.own.is_some())).collect();
-    groups.cold_sort_by_key(|group| group.group);
+    groups.sort_by_key(|group| group.group);
     let io = cpu.env.shared.io.get();
     let report = Report {
         cluster: facts.settings.cluster().id.clone(),
@@ -154,7 +153,7 @@ fn merge(answers: &[&[u8]]) -> Option<NodeStatus> {
         all.report.groups.extend(report.groups);
         all.machines.add(machines);
     }
-    all.report.groups.cold_sort_by_key(|group| group.group);
+    all.report.groups.sort_by_key(|group| group.group);
     Some(all)
 }
 

@@ -7,7 +7,6 @@
 //! A page has at most `COUNT_MAX` events. A connection is pushed events while the turn's budget lasts, and none
 //! while it is congested.
 
-use quorate_engine::cold::ColdCollect;
 use quorate_engine::control::balance;
 use quorate_engine::control::journal::{Event, Journal, Recorded};
 use quorate_engine::scheduler::Budget;
@@ -224,7 +223,7 @@ fn named(value: Value) -> Value {
     match value {
         Value::Object(fields) => match (fields.get("node"), fields.get("incarnation")) {
             (Some(node), Some(incarnation)) => Value::String(format!("{node}.{incarnation}")),
-            _ => Value::Object(fields.into_iter().map(|(name, value)| (name, named(value))).cold_collect()),
+            _ => Value::Object(fields.into_iter().map(|(name, value)| (name, named(value))).collect()),
         },
         Value::Array(items) => Value::Array(items.into_iter().map(named).collect()),
         other => other,

@@ -7,15 +7,13 @@
 
 use std::ops::Range;
 
-use quorate_engine::cold::ColdSort;
-
 /// Returns the source for Luau.
 pub(super) fn translate(source: &[u8]) -> Vec<u8> {
     let mut scanner = Scanner { source, ..Scanner::default() };
     while scanner.at < source.len() {
         scanner.token();
     }
-    scanner.edits.cold_sort_by_key(|(range, _)| range.start);
+    scanner.edits.sort_by_key(|(range, _)| range.start);
     let (mut out, mut copied) = (Vec::with_capacity(source.len()), 0);
     for (range, text) in scanner.edits {
         out.extend_from_slice(&source[copied..range.start]);

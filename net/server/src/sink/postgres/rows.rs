@@ -8,7 +8,6 @@
 
 use std::collections::HashSet;
 
-use quorate_engine::cold::ColdSort as _;
 use quorate_engine::flat::FlatMap;
 use quorate_engine::machine::stored::StoredValue;
 use quorate_engine::sink::{BLOCKED, Batch, Guard, Rewrite, Row};
@@ -380,7 +379,7 @@ impl<'a> Rows<'a> {
     ) -> Result<Vec<Refusal<'u>>, Error> {
         // Rows that were blocked before come late, so that they do not use up the tries of new ones.
         let rank = |change: &Change<'_>| self.set_aside.map(|set_aside| set_aside.rank(change.key));
-        units.cold_sort_by_key(|unit| {
+        units.sort_by_key(|unit| {
             (unit.iter().any(|change| dependencies.is_replacement(change.key)), unit.iter().map(rank).max())
         });
         let (mut refused, mut blocked) = (Vec::new(), Vec::new());
@@ -390,7 +389,7 @@ impl<'a> Rows<'a> {
             while let Some(part) = parts.pop().filter(|part| !part.is_empty()) {
                 let open_count = part.iter().filter(|unit| self.obstacle(unit).is_none()).count();
                 if open_count < part.len() {
-                    part.cold_sort_by_key(|unit| self.obstacle(unit).is_some());
+                    part.sort_by_key(|unit| self.obstacle(unit).is_some());
                     let (open, closed) = part.split_at_mut(open_count);
                     blocked.extend(closed.iter().filter_map(|&unit| Some(Refusal { unit, why: self.obstacle(unit)? })));
                     parts.extend((open_count > 0).then_some(open));
@@ -558,7 +557,7 @@ fn refused_rows(refusals: &[Refusal<'_>]) -> Vec<RefusedRow> {
 /// Moves the units that may precede every delete to the front, and returns their number.
 fn sort_puts_first(units: &mut [Unit<'_>], dependencies: &Dependencies<'_>) -> usize {
     let is_early = |unit: &Unit<'_>| unit.iter().all(|it| it.columns.is_some() && !dependencies.is_replacement(it.key));
-    units.cold_sort_by_key(|unit| !is_early(unit));
+    units.sort_by_key(|unit| !is_early(unit));
     units.partition_point(is_early)
 }
 

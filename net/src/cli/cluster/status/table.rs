@@ -2,7 +2,6 @@
 
 use std::fmt::Write as _;
 
-use quorate_engine::cold::ColdSort as _;
 use quorate_engine::flat::FlatMap;
 use quorate_server::report::{DRAINED, DRAINING, GroupEntry, NodeEntry, Report, UP};
 
@@ -103,7 +102,7 @@ fn fold(groups: &[GroupEntry]) -> Vec<Fold<'_>> {
 }
 
 fn group_row(mut fold: Fold<'_>) -> Line {
-    fold.leaders.cold_sort();
+    fold.leaders.sort();
     fold.leaders.dedup();
     let cells = vec![
         ranges(&fold.numbers),

@@ -4,7 +4,6 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
-use quorate_engine::cold::ColdSort as _;
 use quorate_engine::control::keyspace::Page;
 use quorate_engine::ids::Slot;
 use quorate_engine::slots::SlotRange;
@@ -171,7 +170,7 @@ impl<'a> Source<'a> {
                 asker.lift_length_limit();
                 asker.ask(question)
             })
-            .inspect_err(|_| self.addresses.cold_sort_by_key(|known| known == address))
+            .inspect_err(|_| self.addresses.sort_by_key(|known| known == address))
     }
 
     fn connection_to(&mut self, address: &str) -> Result<&mut Asker, AskError> {

@@ -3,7 +3,6 @@
 //! The `redis` crate's cluster client would resend a redirected command out of order, and has no numbered databases. So this routes
 //! by slot and resends nothing: the caller refreshes the topology and starts the key again.
 
-use quorate_engine::cold::ColdSort as _;
 use quorate_engine::flat::FlatSet;
 use quorate_engine::machine::database::Database;
 use quorate_engine::slots::{SLOT_COUNT, crc16, hash_tag};
@@ -187,10 +186,10 @@ impl Server {
         if ranges.is_empty() {
             return Err(Fault::Transient(format!("the {} is a cluster that serves no slots", self.address.side)));
         }
-        ranges.cold_sort();
+        ranges.sort();
         if ranges != self.ranges {
             let mut hosts: Vec<Host> = ranges.iter().map(|(_, host)| host.clone()).collect();
-            hosts.cold_sort();
+            hosts.sort();
             hosts.dedup();
             self.nodes = hosts.into_iter().map(|host| Node { host, connection: None }).collect();
             self.ranges = ranges;

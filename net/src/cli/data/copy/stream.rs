@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use quorate_engine::cold::{ColdCollect as _, ColdSort as _};
 use redis::Value;
 
 use super::fault::Fault;
@@ -45,7 +44,7 @@ impl Stream {
         let groups = reply::list(server.call(database, Request::new("XINFO GROUPS", key))?)?;
         let groups = groups.into_iter().map(|group| Group::read(server, database, key, group));
         let mut groups = groups.collect::<Result<Vec<_>, _>>()?;
-        groups.cold_sort_by(|one, other| one.name.cmp(&other.name));
+        groups.sort_by(|one, other| one.name.cmp(&other.name));
         // After the groups, so that no pending entry is newer than `last`.
         let info = reply::list(server.call(database, Request::new("XINFO STREAM", key))?)?;
         let added = reply::integer(&reply::field(&info, "entries-added")).ok();
@@ -85,8 +84,7 @@ impl Stream {
     /// its id until the groups are complete.
     pub(super) fn copy(&self, key: &[u8], from: (&mut Server, i64), to: (&mut Server, i64)) -> Result<usize, Fault> {
         let ((source, source_database), (target, database)) = (from, to);
-        let mut pending: BTreeSet<Id> =
-            self.groups.iter().flat_map(|group| &group.pending).map(|it| it.id).cold_collect();
+        let mut pending: BTreeSet<Id> = self.groups.iter().flat_map(|group| &group.pending).map(|it| it.id).collect();
         let (mut placeholders, mut len) = (Vec::new(), 0);
         let placeholder = |id: Id| Request::new("XADD", key).arg(id.text()).arg("deleted").arg("");
         // The only way to create a stream without an entry.
@@ -139,7 +137,7 @@ impl Group {
         for consumer in reply::list(server.call(database, Request::new("XINFO CONSUMERS", key).arg(&name))?)? {
             consumers.push(reply::bytes(reply::field(&reply::list(consumer)?, "name"))?);
         }
-        consumers.cold_sort();
+        consumers.sort();
         let delivered = Id::parse(reply::field(&info, "last-delivered-id"))?;
         let (mut pending, mut next) = (Vec::new(), Some(Id(0)));
         while let Some(first) = next.take() {

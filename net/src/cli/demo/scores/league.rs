@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use anyhow::anyhow;
-use quorate_engine::cold::ColdSort as _;
 
 use super::recording::{Event, Recording};
 use crate::cli::demo::desk::Desk;
@@ -49,7 +48,7 @@ impl Table {
         }
         let named = totals.into_iter().filter(|(team, _)| !team.is_empty());
         let mut rows: Vec<_> = named.map(|(team, score)| (team.to_owned(), score)).collect();
-        rows.cold_sort_by_key(|(_, score)| *score);
+        rows.sort_by_key(|(_, score)| *score);
         rows.reverse();
         Self(rows)
     }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
-use quorate_engine::cold::ColdSort as _;
 use quorate_engine::flat::FlatSet;
 
 use crate::cli::data::replay_options::warn;
@@ -118,7 +117,7 @@ impl Recording {
         }
         anyhow::ensure!(!rows.is_empty(), "{}: no events below the header", table.place());
         warn(table.take_warnings());
-        rows.cold_sort_by(|one, other| one.at.0.cmp(&other.at.0).then(one.at.1.total_cmp(&other.at.1)));
+        rows.sort_by(|one, other| one.at.0.cmp(&other.at.0).then(one.at.1.total_cmp(&other.at.1)));
         let mut recording = Self::of(&rows);
         for side in recording.matches.iter_mut().flat_map(|played| &mut played.sides) {
             if !names.is_empty() && !side.is_empty() && !names.contains_key(side) {

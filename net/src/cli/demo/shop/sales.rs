@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use quorate_engine::cold::ColdSort as _;
 
 use crate::cli::data::replay_options::warn;
 use crate::connectors::feed::time::TimeUnit;
@@ -79,7 +78,7 @@ pub(super) fn arrivals(sales: &[Sale], seed: u64) -> Vec<Event> {
             events.push((*latest, event));
         }
     }
-    events.cold_sort_by_key(|(arrival, _)| *arrival);
+    events.sort_by_key(|(arrival, _)| *arrival);
     events.into_iter().map(|(_, event)| event).collect()
 }
 
@@ -110,7 +109,7 @@ pub(super) fn read(path: &Path, dialect: &Dialect) -> anyhow::Result<Vec<Sale>> 
     }
     anyhow::ensure!(!sales.is_empty(), "{}: no sales below the header", table.place());
     warn(table.take_warnings());
-    sales.cold_sort_by_key(|sale| sale.ts);
+    sales.sort_by_key(|sale| sale.ts);
     Ok(sales)
 }
 

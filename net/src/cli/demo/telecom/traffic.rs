@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use anyhow::ensure;
-use quorate_engine::cold::ColdSort as _;
 use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::slots::{SlotMap, slot_of};
 
@@ -44,7 +43,7 @@ impl Traffic {
             }
             warn(table.take_warnings());
         }
-        events.cold_sort_by(|one, other| one.0.total_cmp(&other.0));
+        events.sort_by(|one, other| one.0.total_cmp(&other.0));
         let traffic = Self::of(events.into_iter().map(|(_, caller)| caller), partitions);
         let (count, path) = (traffic.subscribers.len(), path.display());
         ensure!(
@@ -74,7 +73,7 @@ impl Traffic {
         };
         let events: Vec<usize> = callers.map(&mut number_of).collect();
         let mut busiest: Vec<usize> = (0..counts.len()).collect();
-        busiest.cold_sort_by_key(|number| std::cmp::Reverse(counts[*number]));
+        busiest.sort_by_key(|number| std::cmp::Reverse(counts[*number]));
         let (mut subscribers, mut urban_events) = (vec![(String::new(), Slot(0)); counts.len()], 0);
         for number in busiest {
             let is_urban = 100 * urban_events < URBAN_PERCENT * events.len();

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use quorate_engine::cold::ColdCollect;
 use quorate_engine::control::state::MachineStatus;
 use quorate_engine::machine::command::Command;
 use quorate_engine::machine::custom::journal::{self, Switch};
@@ -245,8 +244,8 @@ fn describe(status: &MachineStatus) -> Value {
         let active = status.activations.get(name);
         let state = active.map_or("inactive", |active| if active.is_retired { "retired" } else { "active" });
         let nodes = status.nodes.iter().map(|(node, declaration)| (node.to_string(), json!(declaration.get(name))));
-        let nodes = Value::Object(nodes.cold_collect());
+        let nodes = Value::Object(nodes.collect());
         (name.clone(), json!({ "state": state, "version": active.map(|active| active.version), "nodes": nodes }))
     });
-    Value::Object(machines.cold_collect())
+    Value::Object(machines.collect())
 }
