@@ -140,7 +140,7 @@ pub enum Input<'a> {
         /// The group.
         group: GroupId,
         /// The update. It is ignored unless it is newer than the last one.
-        config_update: &'a ConfigUpdate,
+        update: &'a ConfigUpdate,
     },
 }
 
@@ -296,7 +296,7 @@ impl Engine {
                 }
             }
             Input::PeerReady(peer) => self.on_peer_ready(peer),
-            Input::ConfigUpdate { group, config_update } => self.handle_config_update(now, group, config_update, false),
+            Input::ConfigUpdate { group, update } => self.handle_config_update(now, group, update, false),
         }
         if !self.offers.is_empty() {
             self.review_offers(now, &input);

@@ -68,11 +68,11 @@ fn shard(host: &mut Peers) -> Shard<()> {
     let mut shard = Shard::new(engine, Versions::new(""), map, KeyRules::default());
     for active in groups {
         let group = active.group;
-        let config_update = Arc::new(ConfigUpdate { version: 1, active, pending: None, learners: Vec::new() });
+        let config = Arc::new(ConfigUpdate { version: 1, active, pending: None, learners: Vec::new() });
         shard.update_route(
             host.now,
             group,
-            GroupUpdate { config_update, missing: Arc::new([]), is_closing: false, map: None },
+            GroupUpdate { config, missing: Arc::new([]), is_closing: false, map: None },
         );
     }
     shard.follow_changes(true);

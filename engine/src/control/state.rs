@@ -115,7 +115,8 @@ pub struct State {
 /// The outcome of an incarnation's last operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Answered {
-    run: ReplicaId,
+    #[serde(rename = "run")]
+    replica: ReplicaId,
     number: u64,
     outcome: Outcome,
 }
@@ -198,7 +199,7 @@ pub enum Hope {
 impl Answered {
     /// Whether this is the operation, or came after it.
     fn is_after(&self, caller: ReplicaId, number: u64) -> bool {
-        self.run == caller && self.number >= number
+        self.replica == caller && self.number >= number
     }
 }
 
@@ -328,7 +329,7 @@ impl State {
     }
 
     /// Returns each node's latest incarnation, except those declared dead.
-    pub fn runs(&self) -> impl Iterator<Item = ReplicaId> {
+    pub fn incarnations(&self) -> impl Iterator<Item = ReplicaId> {
         self.nodes.keys().filter_map(|node| self.current(*node))
     }
 
@@ -350,7 +351,7 @@ impl State {
     #[must_use]
     pub fn outcome(&self, caller: ReplicaId, number: u64) -> Option<&Outcome> {
         let answered = self.answered.get(&caller.node)?;
-        ((answered.run, answered.number) == (caller, number)).then_some(&answered.outcome)
+        ((answered.replica, answered.number) == (caller, number)).then_some(&answered.outcome)
     }
 
     /// Returns the current incarnations that are recorded as down.
@@ -525,7 +526,7 @@ impl State {
             }
         };
         let outcome = result.unwrap_or_else(Outcome::Refused);
-        self.answered.insert(caller.node, Answered { run: caller, number, outcome: outcome.clone() });
+        self.answered.insert(caller.node, Answered { replica: caller, number, outcome: outcome.clone() });
         (None, Some(outcome))
     }
 

@@ -34,8 +34,8 @@ impl Engine {
             self.cut_over(now, map);
             self.is_cutting_over = false;
         }
-        self.handle_config_update(now, group, &update.config_update, update.is_closing);
-        self.review_offers(now, &Input::ConfigUpdate { group, config_update: &update.config_update });
+        self.handle_config_update(now, group, &update.config, update.is_closing);
+        self.review_offers(now, &Input::ConfigUpdate { group, update: &update.config });
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }
 

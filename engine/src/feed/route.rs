@@ -165,8 +165,8 @@ impl Route<'_> {
 
     /// Whether the replica of a live group has been in touch with its leader, or as a leader with its quorum.
     fn is_current(&self, group: GroupId) -> bool {
-        let (Some(config_update), own) = (self.table.config_update(group), self.own()) else { return false };
-        let config = &config_update.active;
+        let (Some(update), own) = (self.table.config_update(group), self.own()) else { return false };
+        let config = &update.active;
         let is_quorum = |is_reached: &dyn Fn(NodeId) -> bool| {
             let reached = config.members.iter().filter(|member| member.node == own || is_reached(member.node));
             reached.count() >= config.write_quorum
@@ -179,7 +179,7 @@ impl Route<'_> {
         } else if self.prefers_leader && self.hops.is_none() {
             false
         } else {
-            let mut leaders = config_update.pending.iter().map(|change| change.config.leader).chain([config.leader]);
+            let mut leaders = update.pending.iter().map(|change| change.config.leader).chain([config.leader]);
             // A follower that is cut off together with its leader would miss a failover.
             config.counts(self.engine.replica_id())
                 && self.engine.hears(group)

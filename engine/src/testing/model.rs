@@ -151,8 +151,7 @@ impl Model {
     pub fn has_cut_over(&self, world: &World) -> bool {
         let tables = self.tables();
         let core = tables.cores.get(world.core);
-        let is_last =
-            core.config_update.iter().any(|config_update| config_update.map.is_some()) && core.config_update.len() == 1;
+        let is_last = core.updates.iter().any(|update| update.map.is_some()) && core.updates.len() == 1;
         let mut views = world.processes.iter().map(|process| &tables.processes.get(*process).view);
         is_last && views.any(|view| view.group == core.group && view.line(view.commit).is_some())
     }
@@ -168,12 +167,12 @@ impl Model {
                 format!("{from:?} -> {to:?} in {group} at {epoch}: {}", message.brief())
             }
             Mail::Ask { from, group, ask } => format!("{from:?} -> core in {group}: {ask:?}"),
-            Mail::ConfigUpdate(GroupUpdate { config_update, .. }) => {
+            Mail::ConfigUpdate(GroupUpdate { config, .. }) => {
                 let told = if let Action::Tell { node, .. } = action { *node } else { 0 };
-                let pending = config_update.pending.as_ref().map(|change| (change.kind, change.config.epoch));
+                let pending = config.pending.as_ref().map(|change| (change.kind, change.config.epoch));
                 format!(
                     "core -> {told} in {}: {} active, {pending:?} pending",
-                    config_update.active.group, config_update.active.epoch
+                    config.active.group, config.active.epoch
                 )
             }
         }

@@ -325,7 +325,7 @@ enum Event {
     ConfigUpdate {
         node: NodeId,
         group: GroupId,
-        config_update: GroupUpdate,
+        update: GroupUpdate,
     },
     Beat(ReplicaId, u64),
     Heard(Box<Heartbeat>),
@@ -338,12 +338,12 @@ enum Event {
     /// A process polls its sink for changes to write to the database.
     SinkTurn(ReplicaId),
     SinkAsk {
-        run: ReplicaId,
+        replica: ReplicaId,
         ask: Box<(crate::shard::sink::Guard, DatabaseAsk)>,
         back: Option<u64>,
     },
     SinkAnswer {
-        run: ReplicaId,
+        replica: ReplicaId,
         group: GroupId,
         number: u64,
         answer: DatabaseAnswer,
@@ -571,18 +571,18 @@ impl Sim {
             Event::Frame(carried) => self.arrive_frame(*carried),
             Event::Restart(node) => self.restart(node),
             Event::Ask { from, group, ask } => self.answer(from, group, ask),
-            Event::ConfigUpdate { node, group, config_update } => {
-                self.deliver(node, Inbound::ConfigUpdate((group, config_update)))
-            }
-            Event::Beat(run, number) => self.beat(run, number),
+            Event::ConfigUpdate { node, group, update } => self.deliver(node, Inbound::ConfigUpdate((group, update))),
+            Event::Beat(replica, number) => self.beat(replica, number),
             Event::Heard(heartbeat) => self.hear(&heartbeat),
-            Event::Gone(run) => self.hear_gone(run),
+            Event::Gone(replica) => self.hear_gone(replica),
             Event::CoreLooks => self.plan_groups(),
             Event::Superseded(latest) => self.hear_superseded(latest),
             Event::OperatorLooks => self.look_for_losses(),
-            Event::SinkTurn(run) => self.turn_sink(run),
-            Event::SinkAsk { run, ask, back } => self.ask_database(run, &ask, back),
-            Event::SinkAnswer { run, group, number, answer } => self.hear_database(run, (group, number), answer),
+            Event::SinkTurn(replica) => self.turn_sink(replica),
+            Event::SinkAsk { replica, ask, back } => self.ask_database(replica, &ask, back),
+            Event::SinkAnswer { replica, group, number, answer } => {
+                self.hear_database(replica, (group, number), answer)
+            }
             Event::Load(node, nonce, event) => self.handle_load(node, nonce, event),
             Event::Versions(event) => self.handle_versions(event),
             Event::Synced(node, nonce) => self.sync_wal(node, nonce),

@@ -161,7 +161,7 @@ impl VersionedCluster {
     /// Hands a message to its receiver, if that is up and connected to the sender.
     pub fn deliver(&mut self, parcel: &Parcel) {
         let Parcel { from, to, group, bytes } = parcel;
-        let receiver = self.processes.get_mut(&to.node).filter(|(run, _)| run == to);
+        let receiver = self.processes.get_mut(&to.node).filter(|(replica, _)| replica == to);
         if let (Some((_, versions)), Ok(message), false) =
             (receiver, Command::check(bytes), self.cut.contains(&parcel.route()))
         {

@@ -94,9 +94,8 @@ fn a_successor_gives_the_leader_five_round_trips_to_drain() {
     cluster.withhold_updates(A);
     cluster.withhold_updates(B);
     cluster.take_over(G, B);
-    let config_update = cluster.core().config_update(G).expect("it is formed");
-    let (update, now) =
-        (GroupUpdate { is_closing: true, ..GroupUpdate::of(cluster.core(), config_update) }, cluster.now());
+    let config = cluster.core().config_update(G).expect("it is formed");
+    let (update, now) = (GroupUpdate { is_closing: true, ..GroupUpdate::of(cluster.core(), config) }, cluster.now());
     cluster.engine_mut(B).handle_group_update(now, G, &update).for_each(drop);
     cluster.run_for(840);
     assert_eq!(cluster.record(G).active().leader, A);

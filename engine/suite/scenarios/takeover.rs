@@ -64,7 +64,7 @@ fn one_update_can_both_form_a_group_and_change_it() {
             asks.push(ask);
         }
     };
-    engine.handle(now, Input::ConfigUpdate { group: G, config_update: &update }).for_each(&mut note);
+    engine.handle(now, Input::ConfigUpdate { group: G, update: &update }).for_each(&mut note);
     engine.end_turn(now).for_each(&mut note);
     assert_eq!(asks, [Ask::Activate { epoch: change }]);
 }

@@ -219,13 +219,13 @@ fn events_are_journaled_in_causal_order() {
     };
     let group = GroupId(2);
     let order = [
-        at(&|event| *event == Event::NodeDown { run: gone }),
+        at(&|event| *event == Event::NodeDown { replica: gone }),
         at(
             &|event| matches!(event, Event::TakeoverBegan { group: changed, from, reason: Reason::LeaderDown, .. } if (*changed, *from) == (group, gone)),
         ),
         at(&|event| matches!(event, Event::LeaderChanged { group: changed, .. } if *changed == group)),
         at(&|event| *event == Event::MemberLeft { group, replica: gone }),
-        at(&|event| *event == Event::NodeUp { run: back }),
+        at(&|event| *event == Event::NodeUp { replica: back }),
         at(&|event| *event == Event::ResyncStarted { group, replica: back }),
         at(&|event| *event == Event::ResyncDone { group, replica: back }),
     ];

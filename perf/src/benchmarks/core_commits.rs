@@ -238,11 +238,11 @@ impl fmt::Display for Side {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { nodes, count, p50_us, p99_us, max_us, .. } = self;
         let each = [self.entries, self.log_messages, self.news_messages, self.event_messages];
-        let [entries, log, news, events] = each.map(|sum| sum as f64 / *count as f64);
+        let [entries, log, updates, events] = each.map(|sum| sum as f64 / *count as f64);
         write!(
             f,
             "{nodes:>4} nodes: {count} commits, p50 {p50_us:.1} us, p99 {p99_us:.1}, max {max_us:.1}; per commit: \
-             {entries:.3} entries, {log:.3} log messages, {news:.3} configuration updates, {events:.3} event messages"
+             {entries:.3} entries, {log:.3} log messages, {updates:.3} configuration updates, {events:.3} event messages"
         )
     }
 }

@@ -81,18 +81,18 @@ impl<S: CoreStore> Core<S> {
             Entry::Command { command: Command::Register { node, nonce, .. }, .. } => {
                 if let Some(replica) = applied.registered {
                     self.detector.expect(replica, now);
-                    self.outputs.push_back(CoreOutput::Registered { run: replica, nonce: *nonce });
+                    self.outputs.push_back(CoreOutput::Registered { replica, nonce: *nonce });
                 }
                 vec![Proposal::Registration(*node, *nonce)]
             }
             Entry::Command { command: Command::Operate { number, decision, .. }, .. }
                 if let Some(rules) = rules
-                    && let Change::Resume(Resumption { run: replica, new: nonce, .. }) =
+                    && let Change::Resume(Resumption { replica, new: nonce, .. }) =
                         Change::decode(decision, *number, rules) =>
             {
                 if let Some(replica) = applied.registered {
                     self.detector.expect_anew(replica, now);
-                    self.outputs.push_back(CoreOutput::Registered { run: replica, nonce });
+                    self.outputs.push_back(CoreOutput::Registered { replica, nonce });
                 }
                 vec![Proposal::Registration(replica.node, nonce)]
             }
@@ -144,7 +144,7 @@ impl<S: CoreStore> Core<S> {
         let before = self.state.replace(*state);
         (self.applied, self.needs_planning) = (applied, true);
         let state = self.state.as_ref().expect("it was put there");
-        state.runs().for_each(|replica| self.detector.expect(replica, now));
+        state.incarnations().for_each(|replica| self.detector.expect(replica, now));
         let version = |state: &State, group| state.group(group).map(|record| record.version());
         let groups = state.groups().map(|record| record.active().group);
         let is_changed =
@@ -160,8 +160,7 @@ impl<S: CoreStore> Core<S> {
     fn announce(&mut self, groups: Vec<GroupId>, now: Instant) {
         let Some(state) = &self.state else { return };
         self.backoff.record_changes(now, state, groups.len());
-        let config_update = groups.into_iter().filter_map(|group| Some((group, state.config_update(group)?)));
-        self.outputs
-            .extend(config_update.map(|(group, config_update)| CoreOutput::ConfigUpdate { group, config_update }));
+        let updates = groups.into_iter().filter_map(|group| Some((group, state.config_update(group)?)));
+        self.outputs.extend(updates.map(|(group, update)| CoreOutput::ConfigUpdate { group, update }));
     }
 }

@@ -66,7 +66,7 @@ impl<S: CoreStore> Core<S> {
                 && !state.down().contains(&replica)
                 && self.detector.is_suspected(replica, self.looked_at)
         };
-        !leadership.proposed.contains(&Proposal::Observation) && state.runs().any(is_new)
+        !leadership.proposed.contains(&Proposal::Observation) && state.incarnations().any(is_new)
     }
 
     fn is_successor(&self, leader: NodeId, now: Instant) -> bool {

@@ -82,7 +82,7 @@ impl<S: CoreStore> Core<S> {
         self.role = Role::Leader(Box::new(leadership));
         self.inform_planner();
         if let Some(state) = &self.state {
-            state.runs().for_each(|replica| self.detector.expect(replica, now));
+            state.incarnations().for_each(|replica| self.detector.expect(replica, now));
         }
         if self.consensus.end() == 0 {
             self.consensus.propose(Entry::Birth(self.settings.birth.clone()));
@@ -159,7 +159,7 @@ impl<S: CoreStore> Core<S> {
 /// Returns what has changed about who is down, and whose clock is off, if anything.
 pub(crate) fn observe(state: &State, detector: &Detector, now: Instant) -> Option<Command> {
     let is_down = |replica: &ReplicaId| state.down().contains(replica);
-    let changed = state.runs().filter(|replica| detector.is_suspected(*replica, now) != is_down(replica));
+    let changed = state.incarnations().filter(|replica| detector.is_suspected(*replica, now) != is_down(replica));
     let (back, down): (Vec<ReplicaId>, Vec<ReplicaId>) = changed.partition(is_down);
     let clocks = detector.clocks_off(now);
     // Of one that is not heard, nothing is known about its clock.

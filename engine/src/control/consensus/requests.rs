@@ -29,7 +29,7 @@ pub(super) struct Read {
 impl<S: CoreStore> Core<S> {
     /// As [`CoreInput::Register`](super::CoreInput::Register), for a process that has loaded a write-ahead log.
     pub fn handle_resumption(&mut self, now: Instant, resumption: Resumption) {
-        self.handle_registration(now, (resumption.run.node, resumption.new), false, Some(resumption));
+        self.handle_registration(now, (resumption.replica.node, resumption.new), false, Some(resumption));
         self.advance(now);
     }
 
@@ -45,7 +45,7 @@ impl<S: CoreStore> Core<S> {
             return;
         }
         if let Some(replica) = state.registered(node, nonce) {
-            self.outputs.push_back(CoreOutput::Registered { run: replica, nonce });
+            self.outputs.push_back(CoreOutput::Registered { replica, nonce });
         } else if let Some(why) = state.registration_error(node, is_cache) {
             self.outputs.push_back(CoreOutput::Rejected { node, why });
         } else if resumption.is_some_and(|it| it.saved == Saved::Acknowledged) && self.detector.is_heard(node, now) {
@@ -93,10 +93,8 @@ impl<S: CoreStore> Core<S> {
         let waiting = core::mem::take(&mut leadership.activations).into_values();
         let (due, over): (Vec<Activation>, Vec<Activation>) = waiting.partition(|activation| state.is_due(*activation));
         // Resend the outcome, in case the earlier update was lost.
-        let config_update =
-            over.iter().filter_map(|Activation { group, .. }| Some((*group, state.config_update(*group)?)));
-        self.outputs
-            .extend(config_update.map(|(group, config_update)| CoreOutput::ConfigUpdate { group, config_update }));
+        let updates = over.iter().filter_map(|Activation { group, .. }| Some((*group, state.config_update(*group)?)));
+        self.outputs.extend(updates.map(|(group, update)| CoreOutput::ConfigUpdate { group, update }));
         if !due.is_empty() {
             leadership.proposed.insert(Proposal::Activations);
             self.consensus.propose(self.wall.stamp(now, Command::Activate(due)));
@@ -120,7 +118,7 @@ impl<S: CoreStore> Core<S> {
             }
             // Drop the request until every node's health is known; the sender retries. A dead node that was counted as
             // a survivor would block the recovery until another loss is accepted.
-            Operation::AcceptLoss(_) if !is_hearing || !self.detector.knows_all(state.runs(), now) => return,
+            Operation::AcceptLoss(_) if !is_hearing || !self.detector.knows_all(state.incarnations(), now) => return,
             Operation::AcceptLoss(scope) => accept_loss(state, &self.detector, scope, now).map(Decision::AcceptLoss),
             Operation::Report(events) => Ok(Decision::Report(events)),
             // Until a new cluster has its version, such a key would be stored like any other. The sender retries.

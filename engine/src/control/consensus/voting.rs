@@ -104,7 +104,7 @@ impl<S: CoreStore> Core<S> {
 
     fn next_voters(&mut self, now: Instant, change: VoterChange) -> Result<Ruling, Refusal> {
         let Some(state) = &self.state else { return Ok(Ruling::Wait) };
-        if !self.detector.knows_all(state.runs(), now) {
+        if !self.detector.knows_all(state.incarnations(), now) {
             return Ok(Ruling::Wait);
         }
         let (mut stores, grows) = (self.core_config.stores.clone(), matches!(change, VoterChange::Grow(_)));

@@ -94,7 +94,7 @@ pub enum CoreOutput {
     /// A process was assigned an incarnation. Notify its node, if connected to this core node.
     Registered {
         /// The assigned incarnation.
-        run: ReplicaId,
+        replica: ReplicaId,
         /// The nonce from its registration.
         nonce: u64,
     },
@@ -126,6 +126,6 @@ pub enum CoreOutput {
         /// The group.
         group: GroupId,
         /// The update.
-        config_update: ConfigUpdate,
+        update: ConfigUpdate,
     },
 }

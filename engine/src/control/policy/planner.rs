@@ -253,7 +253,7 @@ impl Planner {
 
     /// Returns the changes that groups need, by ascending group.
     fn wanted(&mut self, state: &State, detector: &Detector, now: Instant) -> Vec<Wanted> {
-        let well: Vec<ReplicaId> = state.runs().filter(|replica| !detector.is_suspected(*replica, now)).collect();
+        let well: Vec<ReplicaId> = state.incarnations().filter(|it| !detector.is_suspected(*it, now)).collect();
         let is_well = |replica: ReplicaId| well.contains(&replica);
         let (off, reach) = (detector.clocks_off(now), &self.reach(state, now));
         let report_delay = reach.longest_round_trip().saturating_mul(2);
@@ -718,7 +718,7 @@ impl View<'_> {
         let active = self.record.active();
         let mut members = self.well();
         members.extend(self.others());
-        let rest = self.state.runs().filter(|replica| (self.is_well)(*replica)).map(Member::from);
+        let rest = self.state.incarnations().filter(|replica| (self.is_well)(*replica)).map(Member::from);
         let rest: Vec<Member> = rest.filter(|member| !members.contains(member)).collect();
         members.extend(rest);
         members.truncate(MEMBERS_MAX);

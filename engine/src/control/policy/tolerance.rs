@@ -50,7 +50,7 @@ impl Tolerance {
         let absent: Vec<NodeId> =
             health.voters.iter().copied().filter(|node| !is_up(node) || !health.voting.contains(node)).collect();
         let core = (health.voters.len() - absent.len()).saturating_sub(health.voters.len() / 2 + 1);
-        let (idle, nodes) = (state.roster().idle(), || state.runs().map(|replica| replica.node));
+        let (idle, nodes) = (state.roster().idle(), || state.incarnations().map(|replica| replica.node));
         let able: Vec<NodeId> = nodes().filter(|node| is_up(node) && !idle.contains(node)).collect();
         let down: Vec<NodeId> = nodes().filter(|node| !is_up(node) && state.left(*node).held > 0).collect();
         let of_core = (core <= groups).then(|| core_remedy(&health.voters, &absent, &able));

@@ -123,7 +123,7 @@ mod tests {
         let (mut state, saved) = (State::new(birth), Saved::Backup { id: 7, floors: Floors::default() });
         let [first, late] = nodes.map(|node| {
             let (replica, new) = (ReplicaId { node, incarnation: Incarnation(0) }, FeatureVersion::V3.nonce(1));
-            state.apply(&Resumption { run: replica, old: 0, new, saved }.command()).registered.unwrap()
+            state.apply(&Resumption { replica, old: 0, new, saved }.command()).registered.unwrap()
         });
         let pages = restore_operations(&(0..20).map(|key| (key.to_string(), vec![key; 4000])).collect::<Vec<_>>());
         let send = |state: &mut State, caller, pages: &[Operation]| {

@@ -47,7 +47,7 @@ impl State {
         self.clear_health(node);
         let replaced = self.replaced_by(replica);
         self.nodes.insert(node, Registered { incarnation, holder: Holder::Process(nonce), has_log: false, replaced });
-        happened.push(Event::NodeUp { run: replica });
+        happened.push(Event::NodeUp { replica });
     }
 
     pub(super) fn end_drain(&mut self, node: NodeId, happened: &mut Vec<Event>) {
@@ -71,7 +71,7 @@ impl State {
     }
 
     pub(super) fn nodes_up(&self) -> FlatSet<NodeId> {
-        self.runs().filter(|replica| !self.down.contains(replica)).map(|replica| replica.node).collect()
+        self.incarnations().filter(|replica| !self.down.contains(replica)).map(|replica| replica.node).collect()
     }
 
     /// Returns the nodes that are up and take replicas.
@@ -148,12 +148,12 @@ impl State {
     pub(super) fn observe(&mut self, down: &[ReplicaId], back: &[ReplicaId], happened: &mut Vec<Event>) {
         for replica in down.iter().copied().filter(|replica| self.is_current(*replica)).collect::<Vec<_>>() {
             if self.down.insert(replica) {
-                happened.push(Event::NodeDown { run: replica });
+                happened.push(Event::NodeDown { replica });
             }
         }
         for replica in back.iter().copied() {
             if self.down.remove(&replica) {
-                happened.push(Event::NodeBack { run: replica });
+                happened.push(Event::NodeBack { replica });
                 let copied = self.groups.iter().filter(|group| group.record.learners().contains(&replica));
                 let copied = copied.map(|group| group.record.active().group);
                 happened.extend(copied.map(|group| Event::ResyncStarted { group, replica }));
@@ -166,12 +166,12 @@ impl State {
     pub(super) fn observe_clocks(&mut self, off: &[(ReplicaId, i64)], right: &[ReplicaId], happened: &mut Vec<Event>) {
         for (replica, ppm) in off.iter().copied() {
             if self.is_current(replica) && self.off.insert(replica) {
-                happened.push(Event::ClockOff { run: replica, ppm });
+                happened.push(Event::ClockOff { replica, ppm });
             }
         }
         for replica in right.iter().copied() {
             if self.off.remove(&replica) {
-                happened.push(Event::ClockRight { run: replica });
+                happened.push(Event::ClockRight { replica });
             }
         }
     }

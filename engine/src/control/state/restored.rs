@@ -124,7 +124,7 @@ mod tests {
         let caller = replica(&lost, 1);
         let Some(Outcome::Stored { version }) = set(&mut lost, caller, 1) else { panic!("it is stored") };
         let stranger = register(&mut lost, 2, 8);
-        let config_update = lost.config_update(G).expect("formed");
+        let before = lost.config_update(G).expect("formed");
 
         let mut state = known.restored(9, NodeId(1));
         let Some(Outcome::Stored { version: later }) = set(&mut state, caller, 1) else { panic!("it is stored") };
@@ -143,7 +143,7 @@ mod tests {
         let operation = Decision::AcceptLoss(vec![accepted(&state, &[1, 2, 3])]);
         state.apply(&Command::Operate { caller, number: 2, decision: operation });
         let restored = state.config_update(G).expect("it has a candidate");
-        assert!(restored.version > config_update.version);
+        assert!(restored.version > before.version);
         let pending = restored.pending.expect("a salvage");
         assert!(pending.config.epoch.0 > JUMP && pending.config.loss_gen == JUMP, "{pending:?}");
     }

@@ -21,7 +21,7 @@ impl State {
     pub fn last_operation(&self, replica: ReplicaId) -> u64 {
         self.answered
             .get(&replica.node)
-            .filter(|answered| answered.run == replica)
+            .filter(|answered| answered.replica == replica)
             .map_or(0, |answered| answered.number)
     }
 
@@ -34,7 +34,7 @@ impl State {
     /// Returns the incarnation of the process. A restored core knows no nonces, and checks only the incarnation.
     pub(super) fn resume(
         &mut self,
-        Resumption { run: replica, old, new, saved }: Resumption,
+        Resumption { replica, old, new, saved }: Resumption,
         happened: &mut Vec<Event>,
     ) -> Option<ReplicaId> {
         if FeatureVersion::of_nonce(new) < self.feature_version {
@@ -125,7 +125,7 @@ mod tests {
 
     fn resume(state: &mut State, replica: ReplicaId, nonces: [u64; 2]) -> ReplicaId {
         let [old, new] = nonces.map(|random| FeatureVersion::LATEST.nonce(random));
-        state.apply(&Resumption { run: replica, old, new, saved: Saved::All }.command()).registered.unwrap()
+        state.apply(&Resumption { replica, old, new, saved: Saved::All }.command()).registered.unwrap()
     }
 
     fn pending_epoch(state: &State) -> Option<u64> {
@@ -154,8 +154,7 @@ mod tests {
     fn a_log_that_may_be_incomplete_is_accepted_for_a_new_incarnation() {
         let ((mut state, replica), [old, new]) = (single(), [1, 2].map(|random| FeatureVersion::LATEST.nonce(random)));
         for _ in 0..2 {
-            let next =
-                state.apply(&Resumption { run: replica, old, new, saved: Saved::Part }.command()).registered.unwrap();
+            let next = state.apply(&Resumption { replica, old, new, saved: Saved::Part }.command()).registered.unwrap();
             assert!(next > replica && state.has_accepted_log(next));
         }
     }
@@ -169,7 +168,7 @@ mod tests {
             let (replica, floors) =
                 (ReplicaId { node, incarnation: Incarnation(0) }, Floors::default().advanced_by(age));
             let resumption =
-                Resumption { run: replica, old: 0, new: nonces.next().unwrap(), saved: Saved::Backup { id, floors } };
+                Resumption { replica, old: 0, new: nonces.next().unwrap(), saved: Saved::Backup { id, floors } };
             let replica = state.apply(&resumption.command()).registered.unwrap();
             (state.has_accepted_log(replica), state.is_formed())
         };
@@ -178,7 +177,7 @@ mod tests {
         assert_eq!(show(&mut state, NodeId(2), 7, 100), (true, true));
         let active = state.group(GroupId(0)).unwrap().active();
         assert_eq!((active.epoch.0, active.loss_gen), (201, 200));
-        assert!(state.runs().all(|replica| replica.incarnation.0 > 200));
+        assert!(state.incarnations().all(|replica| replica.incarnation.0 > 200));
         assert_eq!(show(&mut state, NODE, 7, 300), (false, true), "the cluster exists");
     }
 

@@ -111,7 +111,7 @@ fn a_loss_that_was_decided_on_an_older_version_declares_no_node_dead() {
     let decision = Decision::AcceptLoss(losses);
     let applied = state.apply(&Command::Operate { caller, number: 1, decision });
     assert_eq!(applied.outcome, Some(Outcome::Refused(Refusal::Overtaken)));
-    assert_eq!((applied.superseded, state.runs().count()), (Vec::new(), 3));
+    assert_eq!((applied.superseded, state.incarnations().count()), (Vec::new(), 3));
 }
 
 #[test]

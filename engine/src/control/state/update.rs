@@ -11,7 +11,7 @@ use crate::protocol::partition::PartitionMap;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct GroupUpdate {
     /// Its configurations.
-    pub config_update: Arc<ConfigUpdate>,
+    pub config: Arc<ConfigUpdate>,
     /// Members that are gone, if the group cannot be led again without them.
     pub missing: Arc<[ReplicaId]>,
     /// Whether the leader drains for the pending change: a takeover that was planned, or a live change that is a cutover.
@@ -21,16 +21,16 @@ pub struct GroupUpdate {
 }
 
 impl GroupUpdate {
-    /// Completes `config_update` from a state of the core that is as new, or newer.
+    /// Completes `config` from a state of the core that is as new, or newer.
     #[must_use]
-    pub fn of(state: &State, config_update: ConfigUpdate) -> Self {
-        let group = config_update.active.group;
+    pub fn of(state: &State, config: ConfigUpdate) -> Self {
+        let group = config.active.group;
         let missing = if let Hope::Lost { missing } = state.hope(group) { missing } else { Vec::new() };
-        let is_closing = config_update.pending.as_ref().is_some_and(|change| {
-            state.final_epoch(group) == Some(change.config.epoch) || state.is_handover(&config_update.active, change)
+        let is_closing = config.pending.as_ref().is_some_and(|change| {
+            state.final_epoch(group) == Some(change.config.epoch) || state.is_handover(&config.active, change)
         });
         Self {
-            config_update: Arc::new(config_update),
+            config: Arc::new(config),
             missing: missing.into(),
             is_closing,
             map: state.partition_map(group).map(Arc::new),
@@ -40,6 +40,6 @@ impl GroupUpdate {
     /// Whether the pending change is the group's last one.
     #[must_use]
     pub fn is_cutover(&self) -> bool {
-        self.is_closing && self.config_update.pending.as_ref().is_some_and(|change| change.kind == ChangeKind::Live)
+        self.is_closing && self.config.pending.as_ref().is_some_and(|change| change.kind == ChangeKind::Live)
     }
 }

@@ -177,9 +177,9 @@ mod tests {
         for old in (2..=5).map(FeatureVersion::new) {
             let mut state = cluster([old; 3]);
             let [first, second] = [1, 2].map(|node| state.current(NodeId(node)).unwrap());
-            let resume = |state: &mut State, run, old, new| {
-                let command = Resumption { run, old, new, saved: Saved::All }.command();
-                state.apply(&command).registered.filter(|replica| state.has_accepted_log(*replica))
+            let resume = |state: &mut State, replica, old, new| {
+                let command = Resumption { replica, old, new, saved: Saved::All }.command();
+                state.apply(&command).registered.filter(|registered| state.has_accepted_log(*registered))
             };
             assert_eq!(resume(&mut state, second, old.nonce(1), old.nonce(8)), Some(second), "and is interrupted");
             assert!(state.is_outdated());

@@ -47,31 +47,36 @@ pub enum Event {
     /// A process registered, permanently superseding its node's earlier incarnations.
     NodeUp {
         /// The incarnation.
-        run: ReplicaId,
+        #[serde(rename = "run")]
+        replica: ReplicaId,
     },
     /// An incarnation is unreachable or stalled, according to the core's leader and a majority of the core nodes that
     /// the leader can reach.
     NodeDown {
         /// The incarnation.
-        run: ReplicaId,
+        #[serde(rename = "run")]
+        replica: ReplicaId,
     },
     /// An incarnation that was down is reachable again, with its data intact.
     NodeBack {
         /// The incarnation.
-        run: ReplicaId,
+        #[serde(rename = "run")]
+        replica: ReplicaId,
     },
     /// An incarnation's clock drifts too much for leases, so it may not lead. If only two clocks can be compared, the
     /// other one may be at fault.
     ClockOff {
         /// The incarnation.
-        run: ReplicaId,
+        #[serde(rename = "run")]
+        replica: ReplicaId,
         /// By how much, in parts per million of the clock of the core's leader.
         ppm: i64,
     },
     /// An incarnation's clock drift is within bounds again.
     ClockRight {
         /// The incarnation.
-        run: ReplicaId,
+        #[serde(rename = "run")]
+        replica: ReplicaId,
     },
     /// A new leader started to take over a group.
     TakeoverBegan {

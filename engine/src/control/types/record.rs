@@ -448,9 +448,9 @@ mod tests {
         let members = vec![member(1), member(2), member(4)];
         let error = record.change_live(Epoch(1), replica(2), members.clone(), 2).expect_err("it does not lead");
         assert_eq!(error, ChangeError::NotLeader { caller: replica(2) });
-        let later_run = ReplicaId { incarnation: Incarnation(2), ..replica(1) };
+        let restarted = ReplicaId { incarnation: Incarnation(2), ..replica(1) };
         assert!(
-            record.change_live(Epoch(1), later_run, members.clone(), 2).is_err(),
+            record.change_live(Epoch(1), restarted, members.clone(), 2).is_err(),
             "another incarnation of its node"
         );
         let taken = record.take_over(NodeId(2), record.active().members.clone(), 2).expect("valid");

@@ -281,7 +281,7 @@ impl Resumption {
     /// Returns the command that decides it.
     pub(crate) fn command(self) -> Command {
         let decision = Decision::Set { key: RESUME_KEY.to_owned(), value: to_json(&self), version: None };
-        Command::Operate { caller: self.run, number: 0, decision }
+        Command::Operate { caller: self.replica, number: 0, decision }
     }
 }
 

@@ -27,7 +27,8 @@ pub enum Saved {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resumption {
     /// The incarnation that wrote the log.
-    pub run: ReplicaId,
+    #[serde(rename = "run")]
+    pub replica: ReplicaId,
     /// The nonce of the process that did.
     pub old: u64,
     /// The nonce of this process. It is stored with the log, so that a restart before the answer repeats it.

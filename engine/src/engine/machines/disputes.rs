@@ -93,8 +93,9 @@ impl Disputes {
                     Action::Close => submit(dispute.close(), None),
                     Action::Freeze(why) => {
                         let reason = dispute.explain(&group.polled_nodes(), why);
-                        let is_news = dispute.complaint() != Some(&*reason) && is_first(&mut case.is_freeze_reported);
-                        submit(dispute.freeze(&reason), is_news.then_some(reason));
+                        let should_report =
+                            dispute.complaint() != Some(&*reason) && is_first(&mut case.is_freeze_reported);
+                        submit(dispute.freeze(&reason), should_report.then_some(reason));
                     }
                 }
                 self.cases.insert(dispute.key.to_vec(), case);

@@ -134,9 +134,9 @@ impl WaitQueues {
     }
 
     /// Records an applied change of a lease.
-    pub(super) fn on_lease_changed(&mut self, news: LeaseEvent) {
-        let is_freed = matches!(news.what, LeaseChange::Released { .. } | LeaseChange::Expired { .. });
-        let lease = Awaited::Lease(news.slot, news.resource);
+    pub(super) fn on_lease_changed(&mut self, event: LeaseEvent) {
+        let is_freed = matches!(event.what, LeaseChange::Released { .. } | LeaseChange::Expired { .. });
+        let lease = Awaited::Lease(event.slot, event.resource);
         if is_freed && self.queues.contains_key(&lease) {
             self.freed.push(lease);
         }

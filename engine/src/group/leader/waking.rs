@@ -44,9 +44,9 @@ impl Leading<'_> {
 
     /// Wakes the requests that the entries applied last have unblocked.
     pub(super) fn wake_notified(&mut self, shared: &mut Shared, now: Instant) {
-        for news in self.replica.state.take_notifications() {
+        for event in self.replica.state.take_notifications() {
             if let Some(queues) = self.leader.wait_queues.existing_mut() {
-                queues.on_lease_changed(news);
+                queues.on_lease_changed(event);
             }
         }
         for notice in self.replica.state.take_notices() {

@@ -265,16 +265,16 @@ mod tests {
         for is_loss in [false, true] {
             let slots = SlotMap::new(1).expect("one partition");
             let mut router = Router::<()>::new(node, slots, Duration::from_secs(1), 16);
-            let mut config_update = cluster.core().config_update(group).expect("it is formed");
-            router.update(cluster.now(), group, GroupUpdate::of(cluster.core(), config_update.clone()), None);
+            let mut update = cluster.core().config_update(group).expect("it is formed");
+            router.update(cluster.now(), group, GroupUpdate::of(cluster.core(), update.clone()), None);
             let scan = ChangeScan::new(cluster.engine(node), router.table());
             let (mut watches, mut resets) = (Watches::default(), 0_u64);
             watches.add_watches(&[group], router.table(), &scan, &mut |_| resets += 1);
 
-            config_update.version += 1;
-            config_update.active.members.retain(|member| member.node != node);
-            config_update.active.loss_gen += u64::from(is_loss);
-            router.update(cluster.now(), group, GroupUpdate::of(cluster.core(), config_update), None);
+            update.version += 1;
+            update.active.members.retain(|member| member.node != node);
+            update.active.loss_gen += u64::from(is_loss);
+            router.update(cluster.now(), group, GroupUpdate::of(cluster.core(), update), None);
             watches.add_watches(&[group], router.table(), &scan, &mut |_| resets += 1);
             let start = if is_loss { Start::Now } else { Start::After(scan.position(group).expect("it is scanned")) };
             assert_eq!((watches.all[&group].start, resets), (start, u64::from(is_loss)));

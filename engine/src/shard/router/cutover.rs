@@ -191,9 +191,9 @@ mod tests {
                 GroupConfig::undecided(GroupId(group), slots[group as usize]),
             );
             let active = GroupConfig { epoch: Epoch(1 + u64::from(group)), leader: HERE, members, ..undecided };
-            let config_update =
+            let config =
                 Arc::new(ConfigUpdate { version: 1 + u64::from(group), active, pending: None, learners: Vec::new() });
-            let update = GroupUpdate { config_update, missing: Arc::new([]), is_closing, map };
+            let update = GroupUpdate { config, missing: Arc::new([]), is_closing, map };
             self.0.update(START, GroupId(group), update, None);
         }
 

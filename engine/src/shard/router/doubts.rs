@@ -270,15 +270,10 @@ mod tests {
         let ((mut router, write), now, group) = (just_started(), cluster.now(), GroupId(0));
         let token = router.begin_task(now, (), Executor::Node(NodeId(2)), &Task::new(group, Slot(0), &write)).unwrap();
         router.inquire_again(now, token);
-        let mut config_update = cluster.record(group).config_update();
+        let mut update = cluster.record(group).config_update();
         for (leader, is_due) in [(2, false), (2, false), (3, true)] {
-            (config_update.version, config_update.active.leader) = (config_update.version + 1, NodeId(leader));
-            router.update(
-                now,
-                group,
-                crate::shard::router::GroupUpdate::of(cluster.core(), config_update.clone()),
-                None,
-            );
+            (update.version, update.active.leader) = (update.version + 1, NodeId(leader));
+            router.update(now, group, crate::shard::router::GroupUpdate::of(cluster.core(), update.clone()), None);
             assert_eq!(router.next_inquiry(now, |_, _| None::<Path<()>>).is_some(), is_due);
         }
     }

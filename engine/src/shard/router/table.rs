@@ -80,14 +80,14 @@ impl RoutingTable {
 
     /// Ignores what is older than the group's row, and groups that are not live.
     pub(super) fn update(&mut self, group: GroupId, update: GroupUpdate, own: Option<ReplicaId>, node: NodeId) {
-        let active = &update.config_update.active;
+        let active = &update.config.active;
         if self.slots_of(group).is_none()
-            || self.config_update(group).is_some_and(|known| known.version > update.config_update.version)
+            || self.config_update(group).is_some_and(|known| known.version > update.config.version)
         {
             return;
         }
         if let Some(own) = own {
-            self.note_assignment(group, &update.config_update, own);
+            self.note_assignment(group, &update.config, own);
         }
         *self.summaries.entry(group) = Summary {
             leader: update.missing.is_empty().then_some(active.leader),
@@ -206,14 +206,14 @@ impl RoutingTable {
         self.summary(group).is_closing
     }
 
-    fn note_assignment(&mut self, group: GroupId, config_update: &ConfigUpdate, own: ReplicaId) {
+    fn note_assignment(&mut self, group: GroupId, update: &ConfigUpdate, own: ReplicaId) {
         let is_new = |old: &Arc<ConfigUpdate>| {
             !old.active.has_node(own.node) && old.learners.iter().all(|learner| learner.node != own.node)
         };
-        if !config_update.learners.contains(&own) {
+        if !update.learners.contains(&own) {
             self.additional.remove(&group);
         } else if self.config_update(group).is_some_and(is_new)
-            && self.groups.values().flatten().any(|known| known.config_update.active.counts(own))
+            && self.groups.values().flatten().any(|known| known.config.active.counts(own))
         {
             self.additional.insert(group);
         }
@@ -226,8 +226,8 @@ impl RoutingTable {
 
     /// Whether another node is taking over from the group's leader.
     pub(super) fn is_moving(&self, group: GroupId) -> bool {
-        self.config_update(group).is_some_and(|config_update| {
-            config_update.pending.as_ref().is_some_and(|change| change.config.leader != config_update.active.leader)
+        self.config_update(group).is_some_and(|update| {
+            update.pending.as_ref().is_some_and(|change| change.config.leader != update.active.leader)
         })
     }
 
@@ -238,7 +238,7 @@ impl RoutingTable {
 
     /// Returns the configurations of a group.
     pub fn config_update(&self, group: GroupId) -> Option<&Arc<ConfigUpdate>> {
-        self.get(group).map(|known| &known.config_update)
+        self.get(group).map(|known| &known.config)
     }
 
     /// Iterates over the nodes that are members or learners of a group, or are about to become members. Some may repeat.
@@ -252,7 +252,7 @@ impl RoutingTable {
 
     /// Returns the configuration that is active.
     pub fn active(&self, group: GroupId) -> Option<&GroupConfig> {
-        self.config_update(group).map(|config_update| &config_update.active)
+        self.config_update(group).map(|update| &update.active)
     }
 
     #[inline]

@@ -133,17 +133,13 @@ impl Cluster {
     /// Sends the configuration updates to all nodes.
     pub(super) fn tell(&mut self) {
         let core = &self.core;
-        let config_update = core.groups().filter_map(|record| core.config_update(record.active().group));
-        let config_update: Vec<GroupUpdate> =
-            config_update.map(|config_update| GroupUpdate::of(core, config_update)).collect();
+        let configs = core.groups().filter_map(|record| core.config_update(record.active().group));
+        let updates: Vec<GroupUpdate> = configs.map(|config| GroupUpdate::of(core, config)).collect();
         let told = self.node_ids().into_iter().filter(|place| !self.untold.contains(place)).collect::<Vec<_>>();
-        for (place, update) in
-            told.into_iter().flat_map(|place| config_update.iter().map(move |config_update| (place, config_update)))
-        {
+        for (place, update) in told.into_iter().flat_map(|place| updates.iter().map(move |update| (place, update))) {
             let now = self.clock(place);
             let (me, engine) = self.nodes.get_mut(&place).expect("the node is up");
-            self.stage
-                .perform((place, *me), engine.handle_group_update(now, update.config_update.active.group, update));
+            self.stage.perform((place, *me), engine.handle_group_update(now, update.config.active.group, update));
         }
     }
 }

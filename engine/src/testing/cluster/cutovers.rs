@@ -30,11 +30,10 @@ impl Cluster {
     /// # Panics
     /// If the node is down.
     pub fn tell_late(&mut self, place: NodeId, earlier: &State) {
-        for config_update in earlier.groups().filter_map(|record| earlier.config_update(record.active().group)) {
-            let (update, now) = (GroupUpdate::of(earlier, config_update), self.clock(place));
+        for config in earlier.groups().filter_map(|record| earlier.config_update(record.active().group)) {
+            let (update, now) = (GroupUpdate::of(earlier, config), self.clock(place));
             let (me, engine) = self.nodes.get_mut(&place).expect("the node is up");
-            self.stage
-                .perform((place, *me), engine.handle_group_update(now, update.config_update.active.group, &update));
+            self.stage.perform((place, *me), engine.handle_group_update(now, update.config.active.group, &update));
         }
     }
 
@@ -63,7 +62,7 @@ impl Cluster {
             unreachable!("an order is a write to a key of the core")
         };
         let (caller, decision) =
-            (core.runs().next().expect("a node has registered"), Decision::Set { key, value, version });
+            (core.incarnations().next().expect("a node has registered"), Decision::Set { key, value, version });
         let outcome = core.apply(&Command::Operate { caller, number: self.next_token, decision }).outcome;
         assert_eq!(outcome, Some(Outcome::Reported));
         self.tell();

@@ -45,7 +45,7 @@ impl Cluster {
         let core = &mut self.core;
         let (timeout, now) = (Duration::from_millis(100), Instant(1_000_000_000));
         let mut detector = Detector::new(timeout, Vec::new());
-        core.runs().for_each(|run| detector.expect(run, Instant(0)));
+        core.incarnations().for_each(|replica| detector.expect(replica, Instant(0)));
         for (_, (from, _)) in self.nodes.iter().filter(|(place, _)| !self.paused.contains(place)) {
             let (turns, without_quorum, silent) = Default::default();
             detector.hear(&Heartbeat { from: *from, turns, without_quorum, silent, clock_ns: now.0 }, now);
@@ -74,5 +74,9 @@ pub(in crate::testing) fn configuring(
     config: QuorumConfig,
 ) -> Option<Command> {
     let Operation::Set { key, value, version } = Operation::configure_quorums(config) else { return None };
-    Some(Command::Operate { caller: state.runs().next()?, number, decision: Decision::Set { key, value, version } })
+    Some(Command::Operate {
+        caller: state.incarnations().next()?,
+        number,
+        decision: Decision::Set { key, value, version },
+    })
 }

@@ -14,7 +14,7 @@ use crate::testing::disk::MemoryDisk;
 pub struct Stopped {
     /// Its log.
     pub disk: MemoryDisk,
-    run: ReplicaId,
+    replica: ReplicaId,
     nonce: u64,
 }
 
@@ -24,12 +24,12 @@ impl Cluster {
     /// # Panics
     /// If the node is down.
     pub fn stop(&mut self, node: NodeId) -> Stopped {
-        let (run, now, mut disk) = (self.replica(node), self.now, MemoryDisk::default());
+        let (replica, now, mut disk) = (self.replica(node), self.now, MemoryDisk::default());
         Recorder::save(self.engine_mut(node), &mut Versions::new(""), now, &mut disk).expect("memory takes all");
         let mut nonces = (0..=self.next_token).map(|number| FeatureVersion::LATEST.nonce(number));
         let nonce = nonces.find(|nonce| self.core().registered(node, *nonce).is_some()).expect("it has registered");
         self.crash(node);
-        Stopped { disk, run, nonce }
+        Stopped { disk, replica, nonce }
     }
 
     /// Starts a process with saved data. It gets no configuration updates while they are withheld.
@@ -51,22 +51,26 @@ impl Cluster {
         self.start_with_log(stopped, Saved::Part)
     }
 
-    fn start_with_log(&mut self, Stopped { disk, run, nonce: old }: &Stopped, saved: Saved) -> Result<(), WalError> {
+    fn start_with_log(
+        &mut self,
+        Stopped { disk, replica, nonce: old }: &Stopped,
+        saved: Saved,
+    ) -> Result<(), WalError> {
         let mut recovery = Recovery::default();
         recovery.read(&mut disk.clone(), &self.settings(), |_| true)?;
         let (mut core, start) = (self.core().clone(), self.next_token + 1);
-        let resumption = Resumption { run: *run, old: *old, new: FeatureVersion::LATEST.nonce(start), saved };
+        let resumption = Resumption { replica: *replica, old: *old, new: FeatureVersion::LATEST.nonce(start), saved };
         let me = core.apply(&resumption.command()).registered.expect("the core accepts it");
-        assert_eq!(me == *run, saved == Saved::All);
+        assert_eq!(me == *replica, saved == Saved::All);
         let mut engine = self.new_engine(me);
         recovery.fit(&engine)?;
         (self.core, self.next_token) = (core, start);
-        let heir = Heir { is_same_incarnation: me == *run, start: u32::try_from(start).expect("few requests") };
+        let heir = Heir { is_same_incarnation: me == *replica, start: u32::try_from(start).expect("few requests") };
         recovery.resume(&mut engine, &mut Versions::new(""), self.now, heir);
-        self.nodes.insert(run.node, (me, engine));
-        self.stage.places.insert(me, run.node);
+        self.nodes.insert(replica.node, (me, engine));
+        self.stage.places.insert(me, replica.node);
         self.tell();
-        self.connect_to_all(run.node);
+        self.connect_to_all(replica.node);
         Ok(())
     }
 }

@@ -34,7 +34,7 @@ pub(super) struct Core {
     /// The group that holds the key.
     pub(super) group: GroupId,
     /// Its configuration updates.
-    pub(super) config_update: Vec<GroupUpdate>,
+    pub(super) updates: Vec<GroupUpdate>,
     steps: FlatMap<Word, u32>,
 }
 
@@ -86,11 +86,9 @@ impl Cores {
                 next
             }
         };
-        let (before, config_update) = (&self.get(core).config_update, &self.get(next).config_update);
-        let config_update = config_update
-            .iter()
-            .filter(|config_update| !before.iter().any(|old| old.config_update == config_update.config_update));
-        (next, config_update.map(|config_update| mails.number(Mail::ConfigUpdate(config_update.clone()))).collect())
+        let (before, after) = (&self.get(core).updates, &self.get(next).updates);
+        let changed = after.iter().filter(|update| !before.iter().any(|old| old.config == update.config));
+        (next, changed.map(|update| mails.number(Mail::ConfigUpdate(update.clone()))).collect())
     }
 
     fn number(&mut self, state: State) -> u32 {
@@ -100,9 +98,8 @@ impl Cores {
             let group = groups().find(|active| active.slots.contains(slot)).map_or(GROUP, |active| active.group);
             let is_sibling = |other: GroupId| tells_siblings && other.0.is_multiple_of(PARTITIONS);
             let told = groups().map(|active| active.group).filter(|other| *other == group || is_sibling(*other));
-            let config_update =
-                told.filter_map(|group| Some(GroupUpdate::of(&state, state.config_update(group)?))).collect();
-            Core { group, config_update, state, steps: FlatMap::new() }
+            let updates = told.filter_map(|group| Some(GroupUpdate::of(&state, state.config_update(group)?))).collect();
+            Core { group, updates, state, steps: FlatMap::new() }
         })
     }
 }

@@ -95,8 +95,9 @@ impl Tables {
             }
             Mail::Ask { .. } | Mail::ConfigUpdate(_) => return true,
         };
-        let process =
-            |run: ReplicaId| Some(self.processes.get(world.process(run.node.0))).filter(|found| found.me == run);
+        let process = |replica: ReplicaId| {
+            Some(self.processes.get(world.process(replica.node.0))).filter(|found| found.me == replica)
+        };
         let Some(receiver) = process(to) else { return false };
         let is_open = receiver.connected.contains(&from);
         if !is_open && process(from).is_none() {

@@ -275,12 +275,7 @@ impl Processes {
                         take(me, mails, engine.handle(now, Input::Message(envelope)), step);
                     }
                     Mail::ConfigUpdate(update) => {
-                        take(
-                            me,
-                            mails,
-                            engine.handle_group_update(now, update.config_update.active.group, update),
-                            step,
-                        );
+                        take(me, mails, engine.handle_group_update(now, update.config.active.group, update), step);
                     }
                     Mail::Ask { .. } => unreachable!("the core reads what it is asked"),
                 }

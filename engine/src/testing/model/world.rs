@@ -154,10 +154,10 @@ impl Tables {
         }
         let holders = nodes.iter().copied().filter(|node| !bounds.idle.contains(&node.0)).collect();
         self.say(&mut world, &Word::Place(holders));
-        let runs: Vec<ReplicaId> = nodes.iter().map(|node| self.cores.get(world.core).current(*node)).collect();
-        world.processes = runs.iter().map(|run| self.processes.start(*run)).collect();
-        for (node, run) in (1..).zip(&runs) {
-            for peer in runs.iter().filter(|peer| *peer != run) {
+        let replicas: Vec<ReplicaId> = nodes.iter().map(|node| self.cores.get(world.core).current(*node)).collect();
+        world.processes = replicas.iter().map(|replica| self.processes.start(*replica)).collect();
+        for (node, replica) in (1..).zip(&replicas) {
+            for peer in replicas.iter().filter(|peer| *peer != replica) {
                 self.act(&mut world, node, Act::Connect(*peer));
             }
         }
@@ -172,8 +172,8 @@ impl Tables {
         self.settle(&mut world, bounds);
         world.clocks.fill(first_tick(bounds));
         world.mail.clear();
-        for config_update in self.cores.get(world.core).config_update.clone() {
-            let mail = self.mails.number(Mail::ConfigUpdate(config_update));
+        for update in self.cores.get(world.core).updates.clone() {
+            let mail = self.mails.number(Mail::ConfigUpdate(update));
             self.send(&mut world, mail);
         }
         match cutover {
@@ -306,10 +306,10 @@ impl Tables {
         // The planner may act on any earlier version.
         for &mail in &world.mail {
             let Mail::ConfigUpdate(update) = self.mails.get(mail) else { continue };
-            if update.config_update.active.group != self.cores.get(world.core).group {
+            if update.config.active.group != self.cores.get(world.core).group {
                 continue;
             }
-            let (version, active) = (update.config_update.version, update.config_update.active.leader);
+            let (version, active) = (update.config.version, update.config.active.leader);
             for change in changes.clone() {
                 let leader = match change {
                     Change::Takeover { leader, .. } => NodeId(*leader),
@@ -383,8 +383,8 @@ impl Tables {
         world.used.restarts += 1;
         let nonce = FeatureVersion::LATEST.nonce(u64::from(world.used.restarts));
         self.say(world, &Word::Register(node, nonce));
-        let run = self.cores.get(world.core).current(node);
-        world.processes[usize::from(node.0) - 1] = self.processes.start(run);
+        let replica = self.cores.get(world.core).current(node);
+        world.processes[usize::from(node.0) - 1] = self.processes.start(replica);
         for other in (1..=world.node_count()).map(NodeId).filter(|other| *other != node) {
             let peer = self.cores.get(world.core).current(other);
             self.act(world, node.0, Act::Connect(peer));
@@ -393,9 +393,9 @@ impl Tables {
 
     /// Applies a command to the core, and sends the resulting updates.
     fn say(&mut self, world: &mut World, word: &Word) {
-        let (core, config_update) = self.cores.step(&mut self.mails, world.core, word);
+        let (core, updates) = self.cores.step(&mut self.mails, world.core, word);
         world.core = core;
-        config_update.into_iter().for_each(|config_update| self.send(world, config_update));
+        updates.into_iter().for_each(|mail| self.send(world, mail));
     }
 
     /// Has the process of a node do something.

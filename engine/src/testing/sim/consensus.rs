@@ -128,7 +128,9 @@ impl Sim {
                     self.tell_host(id, ControlMessage::Stored);
                 }
             }
-            HostEvent::Gone(id, run) => self.tell_host(id, ControlMessage::Input(Box::new(CoreInput::Gone(run)), 0)),
+            HostEvent::Gone(id, replica) => {
+                self.tell_host(id, ControlMessage::Input(Box::new(CoreInput::Gone(replica)), 0))
+            }
         }
     }
 
@@ -136,9 +138,9 @@ impl Sim {
     pub(super) fn report_loads(&mut self) {
         if self.now >= self.consensus.loads_at {
             self.consensus.loads_at = self.now + self.plan.suspicion_ns / 4;
-            let runs: Vec<ReplicaId> =
+            let replicas: Vec<ReplicaId> =
                 self.nodes.values().filter_map(|node| Some(node.engine()?.replica_id())).collect();
-            runs.into_iter().for_each(|run| self.report_load(run));
+            replicas.into_iter().for_each(|replica| self.report_load(replica));
         }
     }
 
@@ -167,8 +169,8 @@ impl Sim {
     }
 
     /// Kills a control thread. `is_noticed`: its machine lives on, and refuses the next connection.
-    pub(super) fn end_host(&mut self, run: ReplicaId, is_noticed: bool) {
-        let id = run.node;
+    pub(super) fn end_host(&mut self, replica: ReplicaId, is_noticed: bool) {
+        let id = replica.node;
         if self.consensus.hosts.remove(&id).is_some_and(|host| host.disk.is_writing()) {
             self.note(WRITES_LOST);
         }
@@ -177,7 +179,7 @@ impl Sim {
         for other in self.other_nodes(id) {
             if is_noticed && self.links.is_passable(id, other, self.now) {
                 let at = self.now + self.links.delay() + self.plan.distances.round_trip(id, other) * 3 / 2;
-                self.schedule(at, Event::Host(HostEvent::Gone(other, run)));
+                self.schedule(at, Event::Host(HostEvent::Gone(other, replica)));
             }
         }
     }
@@ -256,7 +258,7 @@ impl Sim {
         if self.nodes[&id].shard.is_some() {
             let host = self.consensus.hosts.get_mut(&id).expect("its process runs");
             for update in core::mem::take(&mut host.updates) {
-                self.deliver(id, Inbound::ConfigUpdate((update.config_update.active.group, update)));
+                self.deliver(id, Inbound::ConfigUpdate((update.config.active.group, update)));
             }
         }
         let at = self.true_time(id, wake_at).max(self.now + TURN_GAP_NS);

@@ -101,8 +101,8 @@ impl Core {
 
     fn record_changes(&mut self, changed: &[GroupId]) {
         for record in changed.iter().filter_map(|group| self.state.group(*group)) {
-            let left_out = self.state.runs().filter(|run| !record.active().counts(*run));
-            self.left_out.extend(left_out.map(|run| (run, record.active().group)));
+            let left_out = self.state.incarnations().filter(|replica| !record.active().counts(*replica));
+            self.left_out.extend(left_out.map(|replica| (replica, record.active().group)));
             let pending = record.pending().map(|change| &change.config);
             for config in [Some(record.active()), pending].into_iter().flatten() {
                 self.loss_gens.insert((config.group, config.epoch), config.loss_gen);
@@ -148,7 +148,7 @@ impl Core {
     /// configured W.
     pub(super) fn is_settled(&self, nodes: &[NodeId]) -> bool {
         let is_held = |config: &GroupConfig| {
-            nodes.iter().all(|node| self.state.current(*node).is_some_and(|run| config.counts(run)))
+            nodes.iter().all(|node| self.state.current(*node).is_some_and(|replica| config.counts(replica)))
                 && config.write_quorum == self.state.quorum_config().write_quorum()
         };
         self.state.groups().len() > 0
@@ -160,7 +160,7 @@ impl Core {
     /// dead or alive.
     pub(super) fn can_lose(&self, gone: NodeId, is_up: impl Fn(NodeId) -> bool) -> bool {
         let lives = |member: &&Member| {
-            let is_current = member.replica().is_some_and(|run| self.state.is_current(run));
+            let is_current = member.replica().is_some_and(|replica| self.state.is_current(replica));
             member.node != gone && is_up(member.node) && is_current
         };
         let can_go_on = |config: &GroupConfig| {
@@ -169,8 +169,8 @@ impl Core {
             is_led || living.count() >= seal_quorum(config.members.len(), config.write_quorum)
         };
         let others_live = || {
-            let mut others = self.state.runs().filter(|run| run.node != gone);
-            others.all(|run| is_up(run.node))
+            let mut others = self.state.incarnations().filter(|replica| replica.node != gone);
+            others.all(|replica| is_up(replica.node))
         };
         let is_formed = self.state.groups().len() > 0;
         let mut groups = self.state.groups();
@@ -218,11 +218,11 @@ impl Sim {
         let core = self.core.as_mut()?;
         let nonce = self.upgrade.build_of(node).nonce(nonce);
         let applied = core.apply(&Command::Register { node, nonce, is_cache: false });
-        let run = applied.registered.expect("a registration");
-        core.detector.expect(run, now);
+        let replica = applied.registered.expect("a registration");
+        core.detector.expect(replica, now);
         applied.changed.iter().for_each(|group| self.tell_group(*group));
-        self.schedule(self.now, Event::Beat(run, 1));
-        Some(run)
+        self.schedule(self.now, Event::Beat(replica, 1));
+        Some(replica)
     }
 
     /// Sends a replica's request to the core.
@@ -259,20 +259,23 @@ impl Sim {
     }
 
     /// Sends a node's heartbeat and schedules the next.
-    pub(super) fn beat(&mut self, run: ReplicaId, number: u64) {
-        let now = self.clock(run.node);
-        let Some(node) = self.nodes.get_mut(&run.node).filter(|it| it.incarnation == run.incarnation) else { return };
+    pub(super) fn beat(&mut self, replica: ReplicaId, number: u64) {
+        let now = self.clock(replica.node);
+        let Some(node) = self.nodes.get_mut(&replica.node).filter(|it| it.incarnation == replica.incarnation) else {
+            return;
+        };
         let Some((without_quorum, _)) = node.engine_mut().map(|engine| engine.review_leaders(now)) else { return };
         let is_still = node.paused_until > self.now;
-        self.schedule(self.now + self.plan.suspicion_ns / 4 + 1, Event::Beat(run, number + 1));
-        let at = self.core_delay(run.node).filter(|_| !is_still);
+        self.schedule(self.now + self.plan.suspicion_ns / 4 + 1, Event::Beat(replica, number + 1));
+        let at = self.core_delay(replica.node).filter(|_| !is_still);
         if let Some(at) = at {
-            self.report_load(run);
+            self.report_load(replica);
             if self.has_faults() && self.rng.u32(..1000) < REFUSED_PERMILLE {
-                return self.schedule(at, Event::Gone(run));
+                return self.schedule(at, Event::Gone(replica));
             }
             let clock_ns = if self.plan.has(Feature::WildClocks) { self.now } else { now.0 };
-            let heartbeat = Heartbeat { from: run, turns: vec![number], without_quorum, silent: Vec::new(), clock_ns };
+            let heartbeat =
+                Heartbeat { from: replica, turns: vec![number], without_quorum, silent: Vec::new(), clock_ns };
             self.schedule(at, Event::Heard(Box::new(heartbeat)));
         }
     }
@@ -289,12 +292,12 @@ impl Sim {
     }
 
     /// Notifies the core that an incarnation's process has exited.
-    pub(super) fn hear_gone(&mut self, run: ReplicaId) {
+    pub(super) fn hear_gone(&mut self, replica: ReplicaId) {
         let now = Instant(self.now);
         let Some(core) = &mut self.core else { return };
-        core.detector.gone(run, now);
-        let node = &self.nodes[&run.node];
-        let lives = node.shard.is_some() && node.incarnation == run.incarnation;
+        core.detector.gone(replica, now);
+        let node = &self.nodes[&replica.node];
+        let lives = node.shard.is_some() && node.incarnation == replica.incarnation;
         self.note(if lives { "a live incarnation was declared dead" } else { "an incarnation was declared dead" });
     }
 
@@ -317,14 +320,14 @@ impl Sim {
     }
 
     fn tell_group(&mut self, group: GroupId) {
-        let Some(config_update) =
+        let Some(update) =
             self.core.as_ref().and_then(|core| Some(GroupUpdate::of(&core.state, core.state.config_update(group)?)))
         else {
             return;
         };
         for node in self.nodes.keys().copied().collect::<Vec<_>>() {
             if let Some(at) = self.core_delay(node) {
-                self.schedule(at, Event::ConfigUpdate { node, group, config_update: config_update.clone() });
+                self.schedule(at, Event::ConfigUpdate { node, group, update: update.clone() });
             }
         }
     }
@@ -346,7 +349,8 @@ impl Sim {
     /// Submits a write to a key of the core, as an operator.
     pub(super) fn operate(&mut self, operation: Operation) {
         let Some(core) = &mut self.core else { return };
-        let (Some(caller), Operation::Set { key, value, version }) = (core.state.runs().next(), operation) else {
+        let (Some(caller), Operation::Set { key, value, version }) = (core.state.incarnations().next(), operation)
+        else {
             return;
         };
         core.operations += 1;
@@ -426,7 +430,7 @@ impl Sim {
     /// Starts or cancels the drain of a node, as an operator.
     pub(super) fn drain(&mut self, node: NodeId, is_wanted: bool) {
         let Some(core) = &mut self.core else { return };
-        let Some(caller) = core.state.runs().next() else { return };
+        let Some(caller) = core.state.incarnations().next() else { return };
         core.operations += 1;
         let (number, decision) = (core.operations, Decision::Drain { node, is_wanted });
         self.decide(&Command::Operate { caller, number, decision });

@@ -279,15 +279,15 @@ impl Sim {
             self.groups().filter_map(|group| self.core.as_ref()?.active(group)).any(|config| config.leader == id);
         self.note(if leads { "a leader restarted without memory" } else { "a follower restarted without memory" });
         // If the host fails along with the process, the core gets no notification.
-        let run = ReplicaId { node: id, incarnation: self.nodes[&id].incarnation };
+        let replica = ReplicaId { node: id, incarnation: self.nodes[&id].incarnation };
         if self.plan.has(Feature::Consensus) {
             // A drill kills only the process.
             let is_noticed = self.plan.topology == Some(Accuracy::Exact) || self.rng.bool();
-            self.end_host(run, is_noticed);
+            self.end_host(replica, is_noticed);
         } else if self.rng.bool()
             && let Some(at) = self.core_delay(id)
         {
-            self.schedule(at, Event::Gone(run));
+            self.schedule(at, Event::Gone(replica));
         }
         self.nodes.insert(id, Node::down());
         self.links.forget(id);

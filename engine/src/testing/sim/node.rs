@@ -168,7 +168,7 @@ impl Sim {
             return self.want_turn(id, at);
         }
         let count = rng.usize(..=node.inbox.len()).max(self.plan.turn_inputs_min).min(node.inbox.len());
-        let roster = || self.core.iter().flat_map(|core| core.state.runs()).map(|replica| replica.node);
+        let roster = || self.core.iter().flat_map(|core| core.state.incarnations()).map(|replica| replica.node);
         shard.engine_mut().advance_upgrade(self.upgrade.known_at(id, self.now));
         shard.scheduler().begin_turn(clock, self.plan.draw_limits(&mut rng));
         let (mut sent, mut notices) = (Vec::new(), Vec::new());
@@ -191,8 +191,8 @@ impl Sim {
         };
         for inbound in node.inbox.drain(..count) {
             performer.handle(shard, &self.placement, &inbound);
-            let is_news = matches!(inbound, Inbound::ConfigUpdate(_) | Inbound::Connected(_) | Inbound::Lost(_));
-            if is_news && self.versions.is_some() {
+            let needs_review = matches!(inbound, Inbound::ConfigUpdate(_) | Inbound::Connected(_) | Inbound::Lost(_));
+            if needs_review && self.versions.is_some() {
                 shard.review_nodes(roster());
             }
         }
@@ -673,11 +673,11 @@ impl Performer<'_> {
     }
 
     fn reconfigure(&mut self, shard: &mut Shard<Origin>, group: GroupId, update: &GroupUpdate) {
-        let config_update = &update.config_update;
-        let active = config_update.active.loss_gen;
-        let pending = config_update.pending.as_ref().map_or(active, |change| change.config.loss_gen);
+        let config = &update.config;
+        let active = config.active.loss_gen;
+        let pending = config.pending.as_ref().map_or(active, |change| change.config.loss_gen);
         let heard = self.heard.entry(group).or_default();
-        *heard = (*heard).max(Heard { version: config_update.version, active, pending });
+        *heard = (*heard).max(Heard { version: config.version, active, pending });
         shard.update_route(self.clock, group, update.clone());
         shard.reconfigure(self, group);
         shard.retry_parked(self);

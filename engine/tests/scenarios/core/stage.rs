@@ -478,8 +478,8 @@ impl Stage {
                     self.send(node, to, Payload::Input(CoreInput::CoreConfig { from: node, core_config }));
                 }
                 CoreOutput::Replaced => return self.crash(node),
-                CoreOutput::ConfigUpdate { group, config_update: update } => self.publish(node, group, &update),
-                CoreOutput::Registered { run: replica, nonce } => {
+                CoreOutput::ConfigUpdate { group, update } => self.publish(node, group, &update),
+                CoreOutput::Registered { replica, nonce } => {
                     assert_eq!(*self.named.entry(replica).or_insert(nonce), nonce, "{replica:?} is assigned twice");
                     self.send(node, replica.node, Payload::Registered(replica, nonce));
                 }

@@ -50,7 +50,7 @@ pub(super) fn node_obstacles(shared: &Shared, census: &[Option<Census>]) -> Vec<
 }
 
 fn is_registered(census: &[Option<Census>]) -> bool {
-    census.iter().flatten().all(|census| census.run.is_some())
+    census.iter().flatten().all(|census| census.replica.is_some())
 }
 
 /// Returns why the node is not ready; nothing if it is.
@@ -95,7 +95,7 @@ pub(super) fn inactive_machines(facts: &Facts, shared: &Shared) -> Vec<String> {
 /// Returns one reason for each group that does not serve through this node.
 pub(super) fn unavailable_groups(facts: &Facts, shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
     let nodes = shared.exchange.nodes();
-    let is_down = |node: NodeId| nodes.get(&node).is_some_and(|run| !run.is_up);
+    let is_down = |node: NodeId| nodes.get(&node).is_some_and(|known| !known.is_up);
     groups(census).filter_map(|group| obstacle(facts.node, group, is_down)).collect()
 }
 
@@ -111,7 +111,7 @@ pub(super) fn startup_obstacles(facts: &Facts, shared: &Shared, census: &[Option
     }
     // A version 1 core sends a node its incarnation, then its groups, and the event of its registration last.
     let recorded = shared.exchange.nodes().get(&facts.node).map(|known| known.incarnation);
-    let own = census.iter().flatten().find_map(|census| census.run);
+    let own = census.iter().flatten().find_map(|census| census.replica);
     if recorded.zip(own).is_some_and(|(recorded, own)| recorded < own.incarnation) {
         reasons.push("the node has not received its groups yet".to_owned());
     }
@@ -122,7 +122,7 @@ pub(super) fn startup_obstacles(facts: &Facts, shared: &Shared, census: &[Option
 fn unconnected_members(shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
     let nodes = shared.exchange.nodes();
     let is_up = |member: &ReplicaId| {
-        nodes.get(&member.node).is_some_and(|run| run.is_up && run.incarnation == member.incarnation)
+        nodes.get(&member.node).is_some_and(|known| known.is_up && known.incarnation == member.incarnation)
     };
     let members = groups(census).filter(|group| group.is_member).flat_map(|group| &group.other_members);
     let unconnected = members.filter(|member| !member.is_connected && is_up(&member.replica));

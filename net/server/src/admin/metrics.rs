@@ -204,7 +204,7 @@ impl Page {
         let events = shared.exchange.journal().next() - 1;
         self.one("core_events", "Index of the last event of the cluster that is known here", whole(events));
         let nodes = shared.exchange.nodes();
-        let nodes = nodes.iter().map(|(node, run)| (labelled("node", node), if run.is_up { 1.0 } else { 0.0 }));
+        let nodes = nodes.iter().map(|(node, known)| (labelled("node", node), if known.is_up { 1.0 } else { 0.0 }));
         self.gauge("node_up", "Whether a node is up, according to the consistent core", nodes);
         let takeovers = shared.exchange.takeovers();
         let takeovers = takeovers.map(|(reason, count)| (vec![("reason", reason.to_owned())], whole(count)));

@@ -16,7 +16,7 @@ use crate::report::stats::Stats;
 #[derive(Debug)]
 pub(crate) struct Census {
     /// This node's incarnation, once the core has registered it.
-    pub(crate) run: Option<ReplicaId>,
+    pub(crate) replica: Option<ReplicaId>,
     /// All groups that live on this CPU, if the node holds them.
     pub(crate) groups: Vec<GroupCensus>,
     /// Whether it takes no new requests and has answered, and written to the sink, all that it executes.

@@ -182,7 +182,7 @@ impl Mailbox {
 #[derive(Debug, Default)]
 pub(crate) struct Mail {
     /// This node's incarnation.
-    pub(crate) run: Option<ReplicaId>,
+    pub(crate) replica: Option<ReplicaId>,
     /// The cluster's members, if they have changed.
     pub(crate) members: Option<Arc<Members>>,
     /// N, R, W and zones, if they have changed.
@@ -295,7 +295,7 @@ impl Exchange {
     }
 
     pub(crate) fn post_incarnation(&self, replica: ReplicaId) {
-        self.post(|mail| mail.run = Some(replica));
+        self.post(|mail| mail.replica = Some(replica));
     }
 
     pub(crate) fn post_members(&self, members: &Arc<Members>) {
@@ -325,9 +325,7 @@ impl Exchange {
 
     /// The caller must drop outdated updates.
     pub(crate) fn post_updates(&self, updates: &[GroupUpdate]) {
-        self.post(|mail| {
-            mail.groups.extend(updates.iter().map(|update| (update.config_update.active.group, update.clone())))
-        });
+        self.post(|mail| mail.groups.extend(updates.iter().map(|update| (update.config.active.group, update.clone()))));
     }
 
     fn post(&self, put: impl Fn(&mut Mail)) {

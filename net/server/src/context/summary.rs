@@ -39,8 +39,8 @@ impl EventSummary {
         }
         self.next = recorded.index + 1;
         match &recorded.event {
-            Event::NodeUp { run } | Event::NodeBack { run } => self.record(*run, true),
-            Event::NodeDown { run } => self.record(*run, false),
+            Event::NodeUp { replica } | Event::NodeBack { replica } => self.record(*replica, true),
+            Event::NodeDown { replica } => self.record(*replica, false),
             Event::TakeoverBegan { reason, .. } => self.takeovers[index_of(*reason)] += 1,
             Event::DrainBegan { node } => drop(self.draining.insert(*node)),
             Event::DrainEnded { node } | Event::NodeRemoved { node } => drop(self.draining.remove(node)),
@@ -51,15 +51,15 @@ impl EventSummary {
         }
     }
 
-    fn record(&mut self, run: ReplicaId, is_up: bool) {
-        self.nodes.insert(run.node, NodeIncarnation { incarnation: run.incarnation, is_up });
+    fn record(&mut self, replica: ReplicaId, is_up: bool) {
+        self.nodes.insert(replica.node, NodeIncarnation { incarnation: replica.incarnation, is_up });
     }
 
     /// Replaces the node states with those of the local core.
     pub(crate) fn set_nodes(&mut self, replicas: impl Iterator<Item = (ReplicaId, bool)>) {
         self.nodes.clear();
         self.has_core = true;
-        replicas.for_each(|(run, is_up)| self.record(run, is_up));
+        replicas.for_each(|(replica, is_up)| self.record(replica, is_up));
     }
 
     pub(crate) fn forget_core(&mut self) {
@@ -97,7 +97,7 @@ fn index_of(reason: Reason) -> usize {
 mod tests {
     use super::*;
 
-    fn run(node: u16, incarnation: u64) -> ReplicaId {
+    fn replica(node: u16, incarnation: u64) -> ReplicaId {
         ReplicaId { node: NodeId(node), incarnation: Incarnation(incarnation) }
     }
 
@@ -105,14 +105,14 @@ mod tests {
     fn nodes_are_known_until_an_event_was_missed() {
         let mut summary = EventSummary::default();
         let mut add = |index, event| summary.add(&Recorded { index, at_ms: 0, event });
-        add(1, Event::NodeUp { run: run(1, 4) });
-        add(2, Event::NodeUp { run: run(2, 5) });
-        add(3, Event::NodeDown { run: run(1, 4) });
+        add(1, Event::NodeUp { replica: replica(1, 4) });
+        add(2, Event::NodeUp { replica: replica(2, 5) });
+        add(3, Event::NodeDown { replica: replica(1, 4) });
         assert_eq!(summary.nodes()[&NodeId(1)], NodeIncarnation { incarnation: Incarnation(4), is_up: false });
         assert!(summary.nodes()[&NodeId(2)].is_up);
-        summary.add(&Recorded { index: 4, at_ms: 0, event: Event::NodeBack { run: run(1, 4) } });
+        summary.add(&Recorded { index: 4, at_ms: 0, event: Event::NodeBack { replica: replica(1, 4) } });
         assert!(summary.nodes()[&NodeId(1)].is_up);
-        summary.add(&Recorded { index: 9, at_ms: 0, event: Event::NodeUp { run: run(2, 6) } });
+        summary.add(&Recorded { index: 9, at_ms: 0, event: Event::NodeUp { replica: replica(2, 6) } });
         assert_eq!(summary.nodes().len(), 1, "node 1 may have gone down meanwhile");
     }
 

@@ -33,7 +33,7 @@ impl EventFeed {
     /// Records the local core's new events on this node.
     pub(super) fn copy(&mut self, env: &Env, state: Option<&State>, own: Option<ReplicaId>, groups: &mut Groups) {
         let Some(state) = state.filter(|state| state.journal().next() > self.next) else { return };
-        env.shared.exchange.set_nodes(state.runs().map(|replica| (replica, !state.down().contains(&replica))));
+        env.shared.exchange.set_nodes(state.incarnations().map(|replica| (replica, !state.down().contains(&replica))));
         let events: Vec<Recorded> = state.journal().from(self.next).cloned().collect();
         record(env, &events, own, groups);
         // The node's journal may be further, with events from another core. The states above must be copied again until this one is too.
@@ -66,14 +66,14 @@ pub(super) fn record(env: &Env, events: &[Recorded], own: Option<ReplicaId>, gro
     let known = env.shared.exchange.journal().next();
     for recorded in events.iter().filter(|recorded| recorded.index >= known) {
         match &recorded.event {
-            Event::ClockOff { run, ppm } if own == Some(*run) => tracing::error!(
-                node = run.node.0,
+            Event::ClockOff { replica, ppm } if own == Some(*replica) => tracing::error!(
+                node = replica.node.0,
                 ppm,
                 "this node's clock runs too fast or too slow for read leases, so it will not lead any group; \
                  check the machine's time source"
             ),
-            Event::ClockRight { run } if own == Some(*run) => {
-                tracing::info!(node = run.node.0, "this node's clock rate is normal again; it may lead groups");
+            Event::ClockRight { replica } if own == Some(*replica) => {
+                tracing::info!(node = replica.node.0, "this node's clock rate is normal again; it may lead groups");
             }
             Event::CoreRestored { .. } => groups.offer_all(),
             _ => {}

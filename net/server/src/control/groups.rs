@@ -52,12 +52,11 @@ impl Groups {
 
     /// Returns whether the update is new, and about a live group.
     pub(super) fn record(&mut self, update: &GroupUpdate) -> bool {
-        let group = update.config_update.active.group;
+        let group = update.config.active.group;
         let first = first_group(self.partitions, group);
         update.map.iter().for_each(|map| self.record_map(map));
         if !self.is_live(group) {
-            let is_salvaged =
-                update.config_update.pending.as_ref().is_some_and(|change| change.kind == ChangeKind::Salvage);
+            let is_salvaged = update.config.pending.as_ref().is_some_and(|change| change.kind == ChangeKind::Salvage);
             self.to_offer.extend(is_salvaged.then_some(first));
             return false;
         }
@@ -66,7 +65,7 @@ impl Groups {
             return false;
         }
         let known = self.latest.entry(group);
-        let is_new = known.as_ref().map_or(0, |known| known.config_update.version) < update.config_update.version;
+        let is_new = known.as_ref().map_or(0, |known| known.config.version) < update.config.version;
         if is_new {
             *known = Some(update.clone());
             self.record_loss(group, &update.missing);
@@ -99,17 +98,17 @@ impl Groups {
 
     /// Returns the last update of each live group.
     pub(super) fn latest(&self) -> impl Iterator<Item = &GroupUpdate> {
-        self.latest.values().flatten().filter(|update| self.is_live(update.config_update.active.group))
+        self.latest.values().flatten().filter(|update| self.is_live(update.config.active.group))
     }
 
     /// Whether an update of a live group agrees with that group's slots. An engine would take requests for any that it names.
-    fn fits(&self, GroupUpdate { config_update, map, .. }: &GroupUpdate) -> bool {
-        let (group, first) = (config_update.active.group, first_group(self.partitions, config_update.active.group));
+    fn fits(&self, GroupUpdate { config, map, .. }: &GroupUpdate) -> bool {
+        let (group, first) = (config.active.group, first_group(self.partitions, config.active.group));
         let successor = self.maps.get(&first).and_then(|map| map.get(group));
         let slots = successor.map_or_else(|| self.partitions.slots_of(first), |successor| successor.slots);
-        let mut configs = config_update.pending.iter().map(|change| &change.config).chain([&config_update.active]);
+        let mut configs = config.pending.iter().map(|change| &change.config).chain([&config.active]);
         map.as_ref().is_none_or(|map| map.fits(self.partitions))
-            && configs.all(|config| (config.group, config.slots) == (group, slots))
+            && configs.all(|it| (it.group, it.slots) == (group, slots))
     }
 
     fn is_live(&self, group: GroupId) -> bool {
@@ -162,9 +161,8 @@ mod tests {
         let mut groups = Groups::new(partitions);
         let mut record = |active: &GroupConfig, pending: Option<&GroupConfig>, map| {
             let pending = pending.map(|config| Change { config: config.clone(), kind: ChangeKind::Takeover });
-            let config_update =
-                Arc::new(ConfigUpdate { version: 1, active: active.clone(), pending, learners: Vec::new() });
-            groups.record(&GroupUpdate { config_update, missing: Arc::default(), is_closing: false, map })
+            let config = Arc::new(ConfigUpdate { version: 1, active: active.clone(), pending, learners: Vec::new() });
+            groups.record(&GroupUpdate { config, missing: Arc::default(), is_closing: false, map })
         };
         assert!(!record(&wide, None, None));
         assert!(!record(&own, Some(&wide), None));

@@ -127,7 +127,9 @@ impl LocalCore {
 
     pub(super) fn handle(&mut self, env: &Env, net: &mut Network, node: NodeId, message: ToCore) {
         let input = match message {
-            ToCore::Register { nonce, resumption: Some(saved), .. } if (saved.run.node, saved.new) == (node, nonce) => {
+            ToCore::Register { nonce, resumption: Some(saved), .. }
+                if (saved.replica.node, saved.new) == (node, nonce) =>
+            {
                 return self.drive(env, net, |core| core.handle_resumption(env.now, saved));
             }
             ToCore::Register { nonce, is_cache, .. } => CoreInput::Register { node, nonce, is_cache },

@@ -175,7 +175,7 @@ pub(super) enum FromCore {
     Update {
         group: GroupId,
         #[serde(rename = "news")]
-        config_update: Box<ConfigUpdate>,
+        config: Box<ConfigUpdate>,
         /// Members that are gone, if the group cannot be led again without them.
         missing: Vec<ReplicaId>,
         /// See [`GroupUpdate`].

@@ -188,7 +188,7 @@ impl Registration {
         let found = self.found.take();
         match (&found, self.accepted_log) {
             (Some(found), Some(log)) => {
-                let Manifest { run: previous, stamp, starts, maps, .. } = found.manifest().clone();
+                let Manifest { replica: previous, stamp, starts, maps, .. } = found.manifest().clone();
                 match self.check_log(found, replica, log) {
                     Ok(first_operation) => operations.resume(env.now, first_operation),
                     Err(message) => return env.shared.fail(FailureKind::Rejected, message),
@@ -218,7 +218,7 @@ impl Registration {
 
     /// Checks that an accepted log may be used. Returns the number after which this process's operations begin.
     fn check_log(&self, found: &Found, replica: ReplicaId, log: AcceptedLog) -> Result<u64, String> {
-        let Manifest { run: previous, starts, saved, .. } = *found.manifest();
+        let Manifest { replica: previous, starts, saved, .. } = *found.manifest();
         let (path, first_operation) = (found.path().display(), u64::from(starts) << 32);
         // A copy that was made after the nonce had been stored looks like a retry, but the original has used the core since.
         if log.last_operation > first_operation {

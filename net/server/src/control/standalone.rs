@@ -103,7 +103,7 @@ impl Announcer {
             return;
         }
         let answers: Vec<Option<Census>> = self.census.iter_mut().map(|answer| answer.try_recv().ok()).collect();
-        self.is_registered |= answers.iter().flatten().any(|census| census.run.is_some());
+        self.is_registered |= answers.iter().flatten().any(|census| census.replica.is_some());
         self.is_serving = !answers.is_empty() && admin::is_serving(&env.facts, &env.shared, &answers);
         self.census = (0..env.facts.cpu_count).map(|cpu| env.shared.exchange.request_census(CpuId(cpu))).collect();
         self.census_age = 0;

@@ -30,7 +30,7 @@ pub(super) fn messages(updates: &[GroupUpdate]) -> Vec<FromCore> {
 
 impl Serialize for Batch {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let updates = self.0.iter().map(|it| (&*it.config_update, &*it.missing, it.is_closing, it.map.as_deref()));
+        let updates = self.0.iter().map(|it| (&*it.config, &*it.missing, it.is_closing, it.map.as_deref()));
         let bytes = postcard::to_vec(&updates.collect::<Vec<_>>()).map_err(ser::Error::custom)?;
         serializer.serialize_str(&STANDARD.encode(bytes))
     }
@@ -40,8 +40,8 @@ impl<'de> Deserialize<'de> for Batch {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let bytes = STANDARD.decode(String::deserialize(deserializer)?).map_err(de::Error::custom)?;
         let updates: Vec<Update> = postcard::from_bytes(&bytes).map_err(de::Error::custom)?;
-        let updates = updates.into_iter().map(|(config_update, missing, is_closing, map)| GroupUpdate {
-            config_update: config_update.into(),
+        let updates = updates.into_iter().map(|(config, missing, is_closing, map)| GroupUpdate {
+            config: config.into(),
             missing: missing.into(),
             is_closing,
             map: map.map(Into::into),
@@ -90,19 +90,13 @@ mod tests {
             })
         };
         let pending = json!({ "config": config(5), "kind": "Live" });
-        let config_update =
-            json!({ "version": 9, "active": config(4), "pending": pending, "learners": [replica(2, 8)] });
+        let update = json!({ "version": 9, "active": config(4), "pending": pending, "learners": [replica(2, 8)] });
         let map = json!([{ "group": 64, "slots": [0, 99], "origin": { "sources": [[0, 3]], "loss_gen": 0 } }]);
-        let single =
-            json!({ "group": 64, "news": config_update, "missing": [replica(3, 6)], "is_closing": true, "map": map });
+        let single = json!({ "group": 64, "news": update, "missing": [replica(3, 6)], "is_closing": true, "map": map });
         let single = serde_json::from_slice(json!({ "News": single }).to_string().as_bytes());
-        let Ok(FromCore::Update { config_update, missing, is_closing, map, .. }) = single else { panic!("{single:?}") };
-        let single = GroupUpdate {
-            config_update: config_update.into(),
-            missing: missing.into(),
-            is_closing,
-            map: map.map(Into::into),
-        };
+        let Ok(FromCore::Update { config, missing, is_closing, map, .. }) = single else { panic!("{single:?}") };
+        let single =
+            GroupUpdate { config: config.into(), missing: missing.into(), is_closing, map: map.map(Into::into) };
         assert_eq!(written(&messages(&[single])), written(&messages(&updates)), "as release 0.1.6 sends it alone");
         assert_eq!(messages(&vec![updates[0].clone(); 1024]).len(), 4);
     }

@@ -81,7 +81,8 @@ impl UserFeed {
         if self.barrier.is_open() {
             return Vec::new();
         }
-        let up = state.into_iter().flat_map(|state| state.runs().filter(|replica| !state.down().contains(replica)));
+        let up =
+            state.into_iter().flat_map(|state| state.incarnations().filter(|replica| !state.down().contains(replica)));
         let others: Vec<NodeId> = up.map(|replica| replica.node).filter(|node| *node != env.facts.node).collect();
         self.barrier.release(env.now, &others)
     }

@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_meant_for_one_run_is_not_sent_to_another() {
+    fn what_is_meant_for_one_incarnation_is_not_sent_to_another() {
         let (facts, mut peers, mut conn) = node_1();
         let (first, second) = (conn(), conn());
         peers.on_greeted(&facts, CPU, greeted(10, first, Instant(0)));

@@ -23,7 +23,7 @@ impl Cpu {
         self.front.env.now = clock::now();
         self.read_wall_clock();
         let Self { shard, front, .. } = self;
-        let is_reconfigured = !mail.groups.is_empty() || mail.members.is_some() || mail.run.is_some();
+        let is_reconfigured = !mail.groups.is_empty() || mail.members.is_some() || mail.replica.is_some();
         let mut groups: Vec<GroupId> = mail.groups.keys().copied().collect();
         for (group, update) in mail.groups {
             let retired = shard.update_route(front.env.now, group, update);
@@ -52,7 +52,7 @@ impl Cpu {
             lost.into_iter().for_each(|lost| front.on_peer_change(shard, Change::Lost(lost)));
             obsolete.into_iter().for_each(|conn| front.conns.outbox.close(conn, Close::Now));
         }
-        if let Some(own) = mail.run {
+        if let Some(own) = mail.replica {
             // The requests so far were planned without the cluster time, so their deadlines may be as wrong as the host's clock.
             if front.env.shared.cluster_time.status().is_wrong() {
                 shard.refuse_parked(front);

@@ -14,7 +14,7 @@ pub struct Happenings {
     failed: FlatSet<String>,
 }
 
-/// A run that is gone.
+/// An incarnation that is gone.
 #[derive(Debug)]
 struct Lost {
     at_ms: u64,
@@ -42,15 +42,15 @@ struct Copying {
 pub enum Line {
     /// Something is not as it should be.
     Trouble(String),
-    /// Others lead what a run has led.
+    /// Others lead what an incarnation has led.
     TakenOver {
         /// In words.
         text: String,
-        /// From when the run was taken for gone until the last of its groups was led again, in milliseconds of the core's wall
-        /// clock.
+        /// From when the incarnation was taken for gone until the last of its groups was led again, in milliseconds
+        /// of the core's wall clock.
         all_ms: u64,
     },
-    /// A run holds all its groups again.
+    /// An incarnation holds all its groups again.
     Whole(String),
 }
 
@@ -62,15 +62,18 @@ impl Happenings {
         let (at_ms, group) = (number("at_ms"), number("group"));
         match event["event"].as_str()? {
             "node_down" => {
-                let run = text("run");
-                let line = Line::Trouble(format!("node {} is down (incarnation {run})", node_of(&run)));
-                self.lost.entry(run).or_insert_with(|| Lost::at(at_ms)).record_failure(at_ms);
+                let incarnation = text("run");
+                let line = Line::Trouble(format!("node {} is down (incarnation {incarnation})", node_of(&incarnation)));
+                self.lost.entry(incarnation).or_insert_with(|| Lost::at(at_ms)).record_failure(at_ms);
                 Some(line)
             }
             "node_back" => {
-                let run = text("run");
-                self.lost.remove(&run);
-                Some(Line::Whole(format!("node {} is reachable again, data intact (incarnation {run})", node_of(&run))))
+                let incarnation = text("run");
+                self.lost.remove(&incarnation);
+                Some(Line::Whole(format!(
+                    "node {} is reachable again, data intact (incarnation {incarnation})",
+                    node_of(&incarnation)
+                )))
             }
             "clock_off" => {
                 let (node, percent) = (node_of(event["run"].as_str()?), event["ppm"].as_f64()? / 1e4);
@@ -84,8 +87,8 @@ impl Happenings {
                 node_of(event["run"].as_str()?)
             ))),
             "node_up" => {
-                let run = text("run");
-                Some(Line::Whole(format!("node {} started (incarnation {run})", node_of(&run))))
+                let incarnation = text("run");
+                Some(Line::Whole(format!("node {} started (incarnation {incarnation})", node_of(&incarnation))))
             }
             "node_joined" => Some(Line::Whole(format!("node {} has joined the cluster", number("node")))),
             "drain_began" => Some(Line::Trouble(format!("node {} is draining", number("node")))),
@@ -144,7 +147,7 @@ impl Happenings {
     }
 
     fn take_over(&mut self, event: &Value, (at_ms, group, epoch): (u64, u64, u64)) -> Option<Line> {
-        let (run, lost) = self.lost.iter_mut().find(|(_, lost)| lost.begun.get(&group) == Some(&epoch))?;
+        let (incarnation, lost) = self.lost.iter_mut().find(|(_, lost)| lost.begun.get(&group) == Some(&epoch))?;
         lost.begun.remove(&group);
         lost.led += 1;
         let steps_us = ["adopted_us", "held_us", "activated_us"].map(|name| event["steps"][name].as_u64().unwrap_or(0));
@@ -155,27 +158,28 @@ impl Happenings {
         if !lost.begun.is_empty() {
             return None;
         }
-        let (run, Lost { at_ms: since, led, steps_ms: [adopted, held, activated], .. }) = (run.clone(), &*lost);
+        let (incarnation, Lost { at_ms: since, led, steps_ms: [adopted, held, activated], .. }) =
+            (incarnation.clone(), &*lost);
         let all_ms = lost.changed_at_ms.unwrap_or(at_ms).saturating_sub(*since).max(lost.slowest_us.div_ceil(1_000));
         let what = if lost.has_failed { FAILED_OVER } else { "changed leader" };
         let text = format!(
             "{led} groups of node {} {what} in {all_ms} ms; slowest steps: log recovery {adopted:.1} ms, \
              replication and lease expiry {held:.1} ms, activation {activated:.1} ms",
-            node_of(&run)
+            node_of(&incarnation)
         );
-        self.lost.remove(&run);
+        self.lost.remove(&incarnation);
         Some(Line::TakenOver { text, all_ms })
     }
 
-    fn finish_copying(&mut self, run: &str, group: u64, at_ms: u64) -> Option<Line> {
-        let copying = self.copying.get_mut(run)?;
+    fn finish_copying(&mut self, incarnation: &str, group: u64, at_ms: u64) -> Option<Line> {
+        let copying = self.copying.get_mut(incarnation)?;
         copying.left.remove(&group);
         if !copying.left.is_empty() {
             return None;
         }
-        let Copying { since_ms, count, .. } = self.copying.remove(run)?;
+        let Copying { since_ms, count, .. } = self.copying.remove(incarnation)?;
         let ms = at_ms.saturating_sub(since_ms);
-        Some(Line::Whole(format!("node {} caught up on {count} groups in {ms} ms", node_of(run))))
+        Some(Line::Whole(format!("node {} caught up on {count} groups in {ms} ms", node_of(incarnation))))
     }
 }
 
@@ -208,9 +212,9 @@ impl Copying {
 
 const FAILED_OVER: &str = "failed over";
 
-/// Returns the node of a run that is named `node.incarnation`.
-fn node_of(run: &str) -> &str {
-    run.split('.').next().unwrap_or(run)
+/// Returns the node of an incarnation that is named `node.incarnation`.
+fn node_of(incarnation: &str) -> &str {
+    incarnation.split('.').next().unwrap_or(incarnation)
 }
 
 fn incarnations(list: &Value) -> String {
@@ -265,7 +269,9 @@ mod tests {
         let mut happenings = Happenings::default();
         let shown =
             [("node_up", "2.1"), ("drain_began", ""), ("node_down", "2.1"), ("node_up", "3.2"), ("node_up", "2.3")]
-                .map(|(name, run)| happenings.take_failure(&json!({"event": name, "run": run})).is_some());
+                .map(|(name, incarnation)| {
+                    happenings.take_failure(&json!({"event": name, "run": incarnation})).is_some()
+                });
         assert_eq!(shown, [false, false, true, false, true]);
     }
 

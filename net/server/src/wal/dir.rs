@@ -95,7 +95,7 @@ impl WalDir {
             format!("node {node} of cluster {cluster:?} with {partitions} partitions")
         };
         let cluster = facts.settings.cluster();
-        let found = describe(&manifest.cluster, manifest.run.node, manifest.partitions);
+        let found = describe(&manifest.cluster, manifest.replica.node, manifest.partitions);
         let own = describe(&cluster.id, facts.node, cluster.partitions);
         if found != own {
             let remedy = String::from("correct the configuration, or give this node a node.data_dir of its own");
@@ -155,7 +155,7 @@ impl WalDir {
         found.superseded = logs(&self.path).filter(|path| has_stamp(path, found.manifest.stamp)).collect();
         let mut ends = Vec::new();
         for cpu in (0..facts.cpu_count).map(CpuId) {
-            let mut engine = Engine::new(facts.engine.clone(), found.manifest.run, facts.groups_on(cpu));
+            let mut engine = Engine::new(facts.engine.clone(), found.manifest.replica, facts.groups_on(cpu));
             let (mut versions, heir) = (Versions::new(""), Heir { is_same_incarnation: true, start: 0 });
             found.read(facts, cpu, &engine)?.resume(&mut engine, &mut versions, clock::now(), heir);
             let mut disk = FileDisk::new(&self.path, stamp, cpu.0.into());
@@ -258,7 +258,7 @@ impl Found {
         stored.map_err(|error| self.error(&self.path.join(manifest::NAME), &error.into()))?;
         self.manifest = claimed;
         remove_in_background(std::mem::take(&mut self.superseded));
-        Ok(Resumption { run: self.manifest.run, old: self.manifest.nonce, new, saved: self.manifest.saved })
+        Ok(Resumption { replica: self.manifest.replica, old: self.manifest.nonce, new, saved: self.manifest.saved })
     }
 
     /// Whether a founder of a new cluster has restored them from a backup.

@@ -35,7 +35,8 @@ pub struct Manifest {
     /// Where each log ends; empty while a process writes them.
     pub ends: Vec<End>,
     /// The process that wrote them.
-    pub run: ReplicaId,
+    #[serde(rename = "run")]
+    pub replica: ReplicaId,
     pub nonce: u64,
     /// The nonce with which the next process has asked for them. The core may have accepted it.
     pub next_nonce: Option<u64>,
@@ -58,7 +59,7 @@ struct Versioned<T> {
 
 impl Manifest {
     /// Describes the empty logs of a process.
-    pub fn new(facts: &Facts, run: ReplicaId, nonce: u64, saved: Saved) -> Self {
+    pub fn new(facts: &Facts, replica: ReplicaId, nonce: u64, saved: Saved) -> Self {
         let (cluster, (ends, next_nonce, starts, maps, core_keys, birth)) =
             (facts.settings.cluster(), Default::default());
         let (cluster, partitions, cpus) = (cluster.id.clone(), cluster.partitions, facts.cpu_count);
@@ -70,7 +71,7 @@ impl Manifest {
             stamp: nonce,
             saved,
             ends,
-            run,
+            replica,
             nonce,
             next_nonce,
             starts,

@@ -77,12 +77,12 @@ fn restore(catalog: &Catalog, facts: &Facts) -> anyhow::Result<u64> {
     for path in [store_path(&facts.settings), dir.path().join(manifest::NAME)] {
         ensure!(!path.exists(), "{} exists; restore into an empty node.data_dir", path.display());
     }
-    let (run, stamp) =
+    let (replica, stamp) =
         (ReplicaId { node: facts.node, incarnation: Incarnation(0) }, random_id().context("cannot draw an id")?);
     let unwritable = format!("cannot write to {}", dir.path().display());
     dir.clear().context(unwritable.clone())?;
     let (ends, keys) = write_logs(catalog, facts, (dir.path(), stamp)).inspect_err(|_| drop(dir.clear()))?;
-    let manifest = Manifest::new(facts, run, stamp, catalog.saved());
+    let manifest = Manifest::new(facts, replica, stamp, catalog.saved());
     let (core_keys, birth) = (catalog.core_keys.clone(), Some(facts.birth()));
     dir.commit(&Manifest { ends, core_keys, birth, ..manifest }).context(unwritable)?;
     Ok(keys)

@@ -35,7 +35,7 @@ pub(super) struct Stability {
 impl Stability {
     pub(super) fn observe(&mut self, state: &State, settle: Duration, now: Instant) {
         let settled_at = now.saturating_add(settle);
-        let up: FlatSet<ReplicaId> = state.runs().filter(|replica| !state.down().contains(replica)).collect();
+        let up: FlatSet<ReplicaId> = state.incarnations().filter(|replica| !state.down().contains(replica)).collect();
         let down = state.holders().filter(|node| state.live_incarnation(*node).is_none());
         self.fails_at = down.map(|node| (node, self.fails_at.get(&node).copied().unwrap_or(settled_at))).collect();
         if up != self.up {

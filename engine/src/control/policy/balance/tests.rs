@@ -107,8 +107,8 @@ impl Cluster {
     fn tick(&mut self) {
         let (mut detector, is_kept) = (Detector::new(TICK / 2, Vec::new()), self.planner.is_some());
         let mut planner = self.planner.take().unwrap_or_else(|| Planner::new(TICK));
-        self.state.runs().for_each(|run| detector.expect(run, Instant(0)));
-        for from in self.state.runs().filter(|run| !self.state.down().contains(run)) {
+        self.state.incarnations().for_each(|replica| detector.expect(replica, Instant(0)));
+        for from in self.state.incarnations().filter(|replica| !self.state.down().contains(replica)) {
             let (turns, silent) = Default::default();
             let without_quorum = group_ids(&self.state).filter(|_| self.unable == Some(from.node)).collect();
             detector.hear(&Heartbeat { from, turns, without_quorum, silent, clock_ns: self.now.0 }, self.now);

@@ -188,8 +188,8 @@ impl ControlThread {
             ControlMessage::Connected(peer) => {
                 self.drive(turn, |core, now| core.enqueue(now, CoreInput::Connected(peer)));
                 let Some(state) = self.state() else { return };
-                let config_update = state.groups().filter_map(|record| state.config_update(record.active().group));
-                let updates = config_update.map(|config_update| GroupUpdate::of(state, config_update)).collect();
+                let configs = state.groups().filter_map(|record| state.config_update(record.active().group));
+                let updates = configs.map(|config| GroupUpdate::of(state, config)).collect();
                 turn.send(Sent::Control(peer, ControlMessage::Updates(updates)));
             }
             ControlMessage::Topology(topology) => self.drive(turn, |core, now| core.set_topology(&topology, now)),
@@ -204,11 +204,11 @@ impl ControlThread {
             }
             ControlMessage::Updates(mut updates) => {
                 turn.compute(updates.len(), update_ns());
-                updates.retain(|GroupUpdate { config_update, .. }| {
-                    let known = self.versions.entry(config_update.active.group).or_default();
-                    core::mem::replace(known, config_update.version.max(*known)) < config_update.version
+                updates.retain(|GroupUpdate { config, .. }| {
+                    let known = self.versions.entry(config.active.group).or_default();
+                    core::mem::replace(known, config.version.max(*known)) < config.version
                 });
-                updates.iter().for_each(|update| self.retries.record_update(update.config_update.active.group));
+                updates.iter().for_each(|update| self.retries.record_update(update.config.active.group));
                 turn.send(Sent::Data(self.node, DataMessage::Updates(updates)));
             }
             ControlMessage::Ping(core_node, sent) => {
@@ -267,11 +267,11 @@ impl ControlThread {
                     let input = CoreInput::Message { from: self.node, core_config, message };
                     turn.send(Sent::Control(to, ControlMessage::Input(Box::new(input), size_bytes)));
                 }
-                CoreOutput::Registered { run, nonce } => {
-                    turn.send(Sent::Control(run.node, ControlMessage::Registered(run, nonce)))
+                CoreOutput::Registered { replica, nonce } => {
+                    turn.send(Sent::Control(replica.node, ControlMessage::Registered(replica, nonce)))
                 }
-                CoreOutput::ConfigUpdate { config_update, .. } => {
-                    updates.extend(core.state().map(|state| GroupUpdate::of(state, config_update)))
+                CoreOutput::ConfigUpdate { update, .. } => {
+                    updates.extend(core.state().map(|state| GroupUpdate::of(state, update)))
                 }
                 CoreOutput::Roster
                 | CoreOutput::ShowConfig { .. }

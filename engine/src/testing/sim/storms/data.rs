@@ -109,8 +109,8 @@ impl DataThread {
             (DataMessage::Updates(updates), Some((me, engine))) => {
                 turn.compute(updates.len(), UPDATE_NS);
                 for update in updates {
-                    self.versions.insert(update.config_update.active.group, update.config_update.version);
-                    perform(turn, *me, engine.handle_group_update(now, update.config_update.active.group, &update));
+                    self.versions.insert(update.config.active.group, update.config.version);
+                    perform(turn, *me, engine.handle_group_update(now, update.config.active.group, &update));
                 }
             }
             (DataMessage::Peer(from, group, epoch, message), Some((me, engine))) => {

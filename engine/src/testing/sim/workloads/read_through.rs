@@ -97,15 +97,15 @@ impl Sim {
     }
 
     /// Unpins what a node's sink has stored, sends its loads to the database, and may evict a key there.
-    pub(super) fn turn_read_through(&mut self, run: ReplicaId) {
-        let (clock, now, is_healed) = (self.clock(run.node), self.now, self.is_healed);
+    pub(super) fn turn_read_through(&mut self, replica: ReplicaId) {
+        let (clock, now, is_healed) = (self.clock(replica.node), self.now, self.is_healed);
         let (Some(Workload { keys, rules, rng }), Some(outlet)) = (&mut self.read_through, &mut self.outlet) else {
             return;
         };
-        let node = self.nodes.get_mut(&run.node).expect("a node of the plan");
+        let node = self.nodes.get_mut(&replica.node).expect("a node of the plan");
         let (is_paused, nonce) = (node.paused_until > now, node.nonce);
         let Some(engine) = node.engine_mut().filter(|_| !is_paused) else { return };
-        let (_, sink) = outlet.sinks.get_mut(&run.node).expect("it has a turn");
+        let (_, sink) = outlet.sinks.get_mut(&replica.node).expect("it has a turn");
         sink.unpin_stored(clock, engine);
         assert_eq!(sink.take_rollbacks(), [], "this database loses no commit");
         let mut events = Vec::new();
@@ -126,12 +126,12 @@ impl Sim {
         let write = write.and_then(|(key, command)| Some((engine.group_of(slot_of(&key))?, command)));
         let write = write.filter(|(group, _)| engine.leads(*group) && engine.has_checked_copies(*group));
         if engine.has_work() {
-            self.want_turn(run.node, now);
+            self.want_turn(replica.node, now);
         }
         for (group, command) in victim.into_iter().chain(write) {
-            self.deliver(run.node, Inbound::Unanswered(group, command));
+            self.deliver(replica.node, Inbound::Unanswered(group, command));
         }
-        events.into_iter().for_each(|(at, event)| self.schedule(at, sim::Event::Load(run.node, nonce, event)));
+        events.into_iter().for_each(|(at, event)| self.schedule(at, sim::Event::Load(replica.node, nonce, event)));
     }
 
     pub(in crate::testing::sim) fn handle_load(&mut self, id: NodeId, nonce: u64, event: Event) {

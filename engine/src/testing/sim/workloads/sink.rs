@@ -61,23 +61,23 @@ impl Outlet {
 
 impl Sim {
     /// Starts the sink of a new incarnation, if there is a database.
-    pub(in crate::testing::sim) fn begin_sink(&mut self, run: ReplicaId) {
+    pub(in crate::testing::sim) fn begin_sink(&mut self, replica: ReplicaId) {
         let Some(outlet) = &mut self.outlet else { return };
         if let Some(workload) = &self.read_through {
             outlet.database.set_read_through(workload.keys());
             workload.rules.iter().for_each(|rules| rules.fill(&mut outlet.database));
         }
-        outlet.sinks.insert(run.node, (run, Sink::new(outlet.settings.clone())));
-        self.schedule(self.now, Event::SinkTurn(run));
+        outlet.sinks.insert(replica.node, (replica, Sink::new(outlet.settings.clone())));
+        self.schedule(self.now, Event::SinkTurn(replica));
     }
 
     /// Polls a node's sink, and sends the resulting requests to the database.
-    pub(in crate::testing::sim) fn turn_sink(&mut self, run: ReplicaId) {
-        let clock = self.clock(run.node);
+    pub(in crate::testing::sim) fn turn_sink(&mut self, replica: ReplicaId) {
+        let clock = self.clock(replica.node);
         let Some(outlet) = &mut self.outlet else { return };
-        let node = &self.nodes[&run.node];
-        let (Some(engine), Some((_, sink))) = (node.engine(), outlet.sinks.get_mut(&run.node)) else { return };
-        if node.incarnation != run.incarnation {
+        let node = &self.nodes[&replica.node];
+        let (Some(engine), Some((_, sink))) = (node.engine(), outlet.sinks.get_mut(&replica.node)) else { return };
+        if node.incarnation != replica.incarnation {
             return;
         }
         let again_at = self.now + outlet.rng.u64(MS..20 * MS);
@@ -116,34 +116,35 @@ impl Sim {
         }
         for settled in settled {
             self.note("a database has decided on a write");
-            self.deliver(run.node, Inbound::Settled(settled));
+            self.deliver(replica.node, Inbound::Settled(settled));
         }
         if is_foreign {
             self.note("a database had what the cluster has lost");
         }
         for (ask, is_cut, (there, back, late), how) in asks {
-            let failed = Event::SinkAnswer { run, group: ask.1.group, number: ask.1.number, answer: Answer::Failed };
+            let failed =
+                Event::SinkAnswer { replica, group: ask.1.group, number: ask.1.number, answer: Answer::Failed };
             if is_cut {
                 self.schedule(self.now + there + back, failed);
             }
             match (is_cut, how) {
-                (false, _) => self.schedule(self.now + there, Event::SinkAsk { run, ask, back: Some(back) }),
+                (false, _) => self.schedule(self.now + there, Event::SinkAsk { replica, ask, back: Some(back) }),
                 // It never arrives.
                 (true, 0) => {}
-                (true, 1) => self.schedule(self.now + there, Event::SinkAsk { run, ask, back: None }),
-                (true, _) => self.schedule(self.now + late, Event::SinkAsk { run, ask, back: None }),
+                (true, 1) => self.schedule(self.now + there, Event::SinkAsk { replica, ask, back: None }),
+                (true, _) => self.schedule(self.now + late, Event::SinkAsk { replica, ask, back: None }),
             }
         }
-        self.turn_blocked_rows(run);
-        self.turn_read_through(run);
-        self.schedule(again_at, Event::SinkTurn(run));
+        self.turn_blocked_rows(replica);
+        self.turn_read_through(replica);
+        self.schedule(again_at, Event::SinkTurn(replica));
     }
 
-    fn turn_blocked_rows(&mut self, run: ReplicaId) {
-        let clock = self.clock(run.node);
+    fn turn_blocked_rows(&mut self, replica: ReplicaId) {
+        let clock = self.clock(replica.node);
         let Some(Outlet { database, sinks, blocked_rows: Some(rows), .. }) = &mut self.outlet else { return };
-        let node = &self.nodes[&run.node];
-        let (Some(engine), Some((_, sink))) = (node.engine(), sinks.get_mut(&run.node)) else { return };
+        let node = &self.nodes[&replica.node];
+        let (Some(engine), Some((_, sink))) = (node.engine(), sinks.get_mut(&replica.node)) else { return };
         if node.paused_until <= self.now {
             // The record of a group keeps its epoch when successors take its rows.
             if !self.plan.has(Feature::Cutovers) {
@@ -156,7 +157,7 @@ impl Sim {
     /// Handles a request at the database. The reply takes `back` nanoseconds, or is lost if that is `None`.
     pub(in crate::testing::sim) fn ask_database(
         &mut self,
-        run: ReplicaId,
+        replica: ReplicaId,
         (guard, ask): &(Guard, Ask),
         back: Option<u64>,
     ) {
@@ -169,7 +170,7 @@ impl Sim {
         let answer = outlet.database.answer_sparing(ask, Some(guard), Mark::Ignored);
         let refused = outlet.database.take_refused();
         if back.is_some() && !refused.is_empty() {
-            outlet.refused.insert((run, ask.number), refused);
+            outlet.refused.insert((replica, ask.number), refused);
         }
         if let Some(rules) = self.read_through.as_ref().and_then(|workload| workload.rules.as_ref()) {
             rules.check(&outlet.database);
@@ -179,19 +180,20 @@ impl Sim {
             self.note("a database fenced a former leader");
         }
         if let Some(back) = back {
-            self.schedule(self.now + back, Event::SinkAnswer { run, group: ask.group, number: ask.number, answer });
+            self.schedule(self.now + back, Event::SinkAnswer { replica, group: ask.group, number: ask.number, answer });
         }
     }
 
-    pub(in crate::testing::sim) fn hear_database(&mut self, run: ReplicaId, asked: (GroupId, u64), answer: Answer) {
-        let clock = self.clock(run.node);
+    pub(in crate::testing::sim) fn hear_database(&mut self, replica: ReplicaId, asked: (GroupId, u64), answer: Answer) {
+        let clock = self.clock(replica.node);
         let Some(outlet) = &mut self.outlet else { return };
-        let refused = outlet.refused.remove(&(run, asked.1)).unwrap_or_default();
-        let (Some((writer, sink)), Some(engine)) = (outlet.sinks.get_mut(&run.node), self.nodes[&run.node].engine())
+        let refused = outlet.refused.remove(&(replica, asked.1)).unwrap_or_default();
+        let (Some((writer, sink)), Some(engine)) =
+            (outlet.sinks.get_mut(&replica.node), self.nodes[&replica.node].engine())
         else {
             return;
         };
-        if *writer == run {
+        if *writer == replica {
             sink.hear(clock, engine, asked, (answer, &refused));
         }
     }

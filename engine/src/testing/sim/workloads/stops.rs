@@ -26,7 +26,7 @@ pub(in crate::testing::sim) const DOWN_MIN_NS: u64 = 30 * MS;
 /// What a node that is down has on its disk.
 #[derive(Debug)]
 pub(in crate::testing::sim) struct DataDir {
-    pub(in crate::testing::sim) run: ReplicaId,
+    pub(in crate::testing::sim) replica: ReplicaId,
     pub(in crate::testing::sim) nonce: u64,
     pub(in crate::testing::sim) saved: Saved,
     pub(in crate::testing::sim) disk: MemoryDisk,
@@ -71,35 +71,35 @@ impl Sim {
             Some(wal) => disk = wal.close(shard, now),
             None => _ = shard.save(now, None, &mut disk).expect("memory takes all"),
         }
-        let run = ReplicaId { node: id, incarnation: node.incarnation };
-        self.disks.insert(id, DataDir { run, nonce: node.nonce, saved: Saved::All, disk });
+        let replica = ReplicaId { node: id, incarnation: node.incarnation };
+        self.disks.insert(id, DataDir { replica, nonce: node.nonce, saved: Saved::All, disk });
         self.end(id, DOWN_MIN_NS + length);
     }
 
     /// Registers a process that has a log; `None` if it has none. A log that the core rejects is dropped.
     pub(in crate::testing::sim) fn register_saved(&mut self, id: NodeId, number: u64) -> Option<ReplicaId> {
         self.decide(&self.resumption(id, number)?.command());
-        let run = self.core.as_ref()?.state.current(id)?;
-        self.check_saved(run);
-        self.core.as_mut()?.detector.expect_anew(run, Instant(self.now));
-        self.schedule(self.now, Event::Beat(run, 1));
+        let replica = self.core.as_ref()?.state.current(id)?;
+        self.check_saved(replica);
+        self.core.as_mut()?.detector.expect_anew(replica, Instant(self.now));
+        self.schedule(self.now, Event::Beat(replica, 1));
         if self.rng.u8(..4) == 0 {
             self.plan.clocks[usize::from(id.0) - 1].1 = self.rng.u64(1..1 << 40);
             self.note(SOMETIMES[2]);
         }
-        Some(run)
+        Some(replica)
     }
 
     /// Returns what the process of this number claims when it registers, if its node has a log.
     pub(in crate::testing::sim) fn resumption(&self, id: NodeId, number: u64) -> Option<Resumption> {
-        let DataDir { run, nonce: old, saved, .. } = *self.disks.get(&id)?;
-        Some(Resumption { run, old, new: self.upgrade.build_of(id).nonce(number), saved })
+        let DataDir { replica, nonce: old, saved, .. } = *self.disks.get(&id)?;
+        Some(Resumption { replica, old, new: self.upgrade.build_of(id).nonce(number), saved })
     }
 
     /// Drops the log of a registered process if the core has rejected it.
-    pub(in crate::testing::sim) fn check_saved(&mut self, run: ReplicaId) {
-        let is_rejected = self.core.as_ref().is_some_and(|core| !core.state.has_accepted_log(run));
-        if is_rejected && self.disks.remove(&run.node).is_some() {
+    pub(in crate::testing::sim) fn check_saved(&mut self, replica: ReplicaId) {
+        let is_rejected = self.core.as_ref().is_some_and(|core| !core.state.has_accepted_log(replica));
+        if is_rejected && self.disks.remove(&replica.node).is_some() {
             assert!(self.plan.faults.losses.is_some(), "no node was declared dead");
         }
     }
@@ -111,12 +111,12 @@ impl Sim {
         shard: &mut Shard<Origin>,
         start: u64,
     ) -> Option<Loaded> {
-        let DataDir { run, mut disk, .. } = self.disks.remove(&me.node)?;
+        let DataDir { replica, mut disk, .. } = self.disks.remove(&me.node)?;
         let (mut recovery, now) = (Recovery::default(), self.clock(me.node));
         let settings = self.plan.settings();
         recovery.read_after_crash(&mut disk, &settings, |_| true).expect("it was written here");
         recovery.fit(shard.engine()).expect("it has fitted before");
-        let heir = Heir { is_same_incarnation: run == me, start: u32::try_from(start).expect("few starts") };
+        let heir = Heir { is_same_incarnation: replica == me, start: u32::try_from(start).expect("few starts") };
         let log = recovery.log();
         shard.resume(now, recovery, heir);
         for status in shard.engine().status() {
@@ -125,7 +125,7 @@ impl Sim {
         }
         // The commit index is not synced, so it may fall across a restart.
         self.judge.forget_all(me);
-        self.note(if run == me { SOMETIMES[0] } else { super::wal::INHERITED });
+        self.note(if replica == me { SOMETIMES[0] } else { super::wal::INHERITED });
         Some(Loaded { disk, log })
     }
 }

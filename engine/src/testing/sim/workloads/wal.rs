@@ -189,7 +189,7 @@ impl Sim {
         else {
             return;
         };
-        let (run, nonce) = (ReplicaId { node: id, incarnation: node.incarnation }, node.nonce);
+        let (replica, nonce) = (ReplicaId { node: id, incarnation: node.incarnation }, node.nonce);
         let flipped = last.filter(|_| plan.has_flips && self.can_lose_disk(id) && self.rng.u8(..3) == 0);
         let flipped = flipped.filter(|_| !self.is_repair_pending());
         if let Some(mut batch) = in_flight.filter(|_| flipped.is_none()) {
@@ -215,7 +215,7 @@ impl Sim {
             self.note(SOMETIMES[6]);
         }
         let saved = if plan.mode == Mode::Sync && tail != Tail::Damaged { Saved::Acknowledged } else { Saved::Part };
-        self.disks.insert(id, DataDir { run, nonce, saved, disk });
+        self.disks.insert(id, DataDir { replica, nonce, saved, disk });
     }
 
     fn can_lose_disk(&self, id: NodeId) -> bool {

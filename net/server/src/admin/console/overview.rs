@@ -164,20 +164,20 @@ impl<'a> Evidence<'a> {
     }
 
     fn group(&self, update: &GroupUpdate) -> Group {
-        let active = &update.config_update.active;
+        let active = &update.config.active;
         Group {
             id: active.group,
             slots: [active.slots.first.0, active.slots.last.0],
             state: self.state(update),
             leader: active.leader,
             members: active.members.iter().map(|member| member.node).collect(),
-            learners: update.config_update.learners.iter().map(|learner| learner.node).collect(),
+            learners: update.config.learners.iter().map(|learner| learner.node).collect(),
             load: self.loads.get(&(active.leader, active.group)).copied(),
         }
     }
 
-    fn state(&self, GroupUpdate { config_update, missing, is_closing, .. }: &GroupUpdate) -> GroupState {
-        let active = &config_update.active;
+    fn state(&self, GroupUpdate { config, missing, is_closing, .. }: &GroupUpdate) -> GroupState {
+        let active = &config.active;
         // A node that has restarted without its data is up, but the member is gone.
         let states = active.members.iter().map(|member| {
             let incarnation = member.replica().map(|replica| replica.incarnation);
@@ -185,8 +185,7 @@ impl<'a> Evidence<'a> {
             (member.node, self.nodes.get(&member.node).filter(is_same).map_or(NodeState::Down, |node| node.state))
         });
         let is_leader = |state| states.clone().any(|member| member == (active.leader, state));
-        let is_failing_over =
-            !is_closing && config_update.pending.as_ref().is_some_and(|it| it.kind != ChangeKind::Live);
+        let is_failing_over = !is_closing && config.pending.as_ref().is_some_and(|it| it.kind != ChangeKind::Live);
         let lacks_quorum = self.without_quorum.contains(&(active.leader, active.group));
         let present = states.clone().filter(|(_, state)| !matches!(state, NodeState::Down | NodeState::Silent));
         if !missing.is_empty() || is_failing_over || lacks_quorum || is_leader(NodeState::Down) {

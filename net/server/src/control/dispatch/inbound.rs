@@ -124,7 +124,7 @@ impl Control {
             }
             ToCore::Register { .. } if core.is_duplicate(env.now, net.peer(index)) => {}
             ToCore::Register { resumption, .. } => {
-                let has_data = resumption.is_some_and(|resumption| resumption.run.incarnation != Incarnation(0));
+                let has_data = resumption.is_some_and(|resumption| resumption.replica.incarnation != Incarnation(0));
                 if has_data && !std::mem::replace(&mut net.peer(index).was_registered, true) {
                     check_peer(env, net, core, index);
                 }

@@ -150,9 +150,9 @@ impl Control {
             }
             FromCore::Rejected(why) => env.shared.fail(FailureKind::Rejected, why.to_string()),
             FromCore::Roster(roster) => self.handle_roster(*roster),
-            FromCore::Update { config_update, missing, is_closing, map, .. } => {
-                let (config_update, missing, map) = (config_update.into(), missing.into(), map.map(Into::into));
-                self.handle_updates(vec![GroupUpdate { config_update, missing, is_closing, map }]);
+            FromCore::Update { config, missing, is_closing, map, .. } => {
+                let (config, missing, map) = (config.into(), missing.into(), map.map(Into::into));
+                self.handle_updates(vec![GroupUpdate { config, missing, is_closing, map }]);
             }
             FromCore::Updates(batch) => self.handle_updates(batch.0),
             FromCore::Directory(cluster) => self.handle_directory(*cluster),

@@ -34,7 +34,7 @@ impl Control {
                     "this core store has been replaced; empty node.data_dir, start the node without --create, and \
                      run `quorate core replace`",
                 ),
-                CoreOutput::Registered { run, nonce } => self.confirm_registration(run, nonce),
+                CoreOutput::Registered { replica, nonce } => self.confirm_registration(replica, nonce),
                 CoreOutput::Superseded { latest } => self.deliver(latest.node, FromCore::Current { replica: latest }),
                 CoreOutput::Operated { to, number, outcome } => {
                     if let Some((to, number, outcome)) = self.users.try_pass((to, number, outcome)) {
@@ -48,11 +48,11 @@ impl Control {
                     let removed: Vec<NodeId> = state.roster().removed().iter().copied().collect();
                     self.membership.record_roster(env, state.roster().version(), state.roster().listeners(), &removed);
                 }
-                CoreOutput::ConfigUpdate { config_update, .. } => {
-                    let mut batch = vec![config_update];
+                CoreOutput::ConfigUpdate { update, .. } => {
+                    let mut batch = vec![update];
                     let is_update = |output: &CoreOutput| matches!(output, CoreOutput::ConfigUpdate { .. });
-                    while let Some(CoreOutput::ConfigUpdate { config_update, .. }) = outputs.next_if(is_update) {
-                        batch.push(config_update);
+                    while let Some(CoreOutput::ConfigUpdate { update, .. }) = outputs.next_if(is_update) {
+                        batch.push(update);
                     }
                     self.publish_updates(batch);
                 }
@@ -114,8 +114,7 @@ impl Control {
 
     fn publish_updates(&mut self, batch: Vec<ConfigUpdate>) {
         let Some(state) = self.core.state() else { return };
-        let batch: Vec<GroupUpdate> =
-            batch.into_iter().map(|config_update| GroupUpdate::of(state, config_update)).collect();
+        let batch: Vec<GroupUpdate> = batch.into_iter().map(|config| GroupUpdate::of(state, config)).collect();
         updates::messages(&batch).iter().for_each(|it| self.net.broadcast(it));
         self.handle_updates(batch);
     }

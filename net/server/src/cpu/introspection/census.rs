@@ -52,7 +52,7 @@ pub(crate) fn take(cpu: CpuView<'_>) -> Census {
     let groups = groups.collect();
     let is_quiesced = cpu.env.is_leaving() && !cpu.shard.has_running_requests();
     Census {
-        run: cpu.env.own,
+        replica: cpu.env.own,
         groups,
         is_quiesced,
         awaits_clients: false,

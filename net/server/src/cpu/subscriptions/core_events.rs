@@ -257,9 +257,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_is_one_object_with_runs_by_their_names() {
-        let run = |node| ReplicaId { node: NodeId(node), incarnation: Incarnation(7) };
-        let event = Event::LossAccepted { group: GroupId(3), loss_gen: 1, missing: vec![run(1), run(2)] };
+    fn an_event_is_one_object_with_incarnations_by_their_names() {
+        let replica = |node| ReplicaId { node: NodeId(node), incarnation: Incarnation(7) };
+        let event = Event::LossAccepted { group: GroupId(3), loss_gen: 1, missing: vec![replica(1), replica(2)] };
         let value = flat(&Recorded { index: 9, at_ms: 5, event });
         let expected = serde_json::json!({
             "index": 9, "at_ms": 5, "event": "loss_accepted", "group": 3, "loss_gen": 1, "missing": ["1.7", "2.7"],

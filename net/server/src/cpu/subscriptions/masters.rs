@@ -44,11 +44,9 @@ impl Masters {
             let has_ended = |old: GroupId| table.is_retired(old) && table.first_group(old) == table.first_group(group);
             self.epochs.retain(|old, _| retired.contains(old) || !has_ended(*old));
         }
-        let Some(config_update) = table.config_update(group) else { return };
+        let Some(update) = table.config_update(group) else { return };
         let epochs = self.epochs.entry(group).or_default();
-        for config in
-            [&config_update.active].into_iter().chain(config_update.pending.as_ref().map(|change| &change.config))
-        {
+        for config in [&update.active].into_iter().chain(update.pending.as_ref().map(|change| &change.config)) {
             epochs.retain(|(epoch, _)| *epoch != config.epoch);
             epochs.truncate(EPOCHS_MAX - 1);
             epochs.push_front((config.epoch, config.leader));

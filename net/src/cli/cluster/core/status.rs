@@ -35,8 +35,8 @@ fn for_people(status: &Value) -> String {
         lines.push(line.to_owned());
     }
     for node in status["nodes"].as_array().into_iter().flatten() {
-        let run = node["incarnation"].as_u64().map_or(String::new(), |incarnation| format!(".{incarnation}"));
-        lines.push(format!("node {}{run}  {}", node["node"], node["state"].as_str().unwrap_or_default()));
+        let suffix = node["incarnation"].as_u64().map_or(String::new(), |incarnation| format!(".{incarnation}"));
+        lines.push(format!("node {}{suffix}  {}", node["node"], node["state"].as_str().unwrap_or_default()));
     }
     lines.join("\n")
 }

@@ -55,7 +55,7 @@ pub(super) fn run(machines: &Machines, Arguments { dir, from, accept_loss }: &Ar
         catalog.add_group(Some(slots))?;
     }
     // Earlier restores have advanced the versions of core keys as far as the incarnations.
-    let version = manifests.iter().map(|manifest| manifest.run.incarnation.0).max().unwrap_or_default();
+    let version = manifests.iter().map(|manifest| manifest.replica.incarnation.0).max().unwrap_or_default();
     catalog.finish(Page { version, keys: Vec::new() })?;
     eprintln!("warning: users and CORE.SET keys were in the lost core store; create them again after the restore");
     Ok(catalog)
@@ -76,7 +76,7 @@ fn add(salvage: &mut Salvage, found: &Found, machines: &Machines) -> anyhow::Res
         let mut recovery = Recovery::default();
         found.read_log(log, &mut recovery, &settings, &|_| true).map_err(unusable)?;
         let is_whole = matches!(found.saved(), Saved::All | Saved::Acknowledged);
-        salvage.add(recovery, is_whole.then_some(found.manifest().run));
+        salvage.add(recovery, is_whole.then_some(found.manifest().replica));
     }
     Ok(())
 }
