@@ -79,8 +79,13 @@ impl Founding {
         if let Some(identity) = self.identity {
             return identity == core.expected_identity();
         }
-        self.stores.iter().any(|store| core.stores.contains(store))
-            || core.core_config.saturating_sub(self.core_config) as usize >= self.stores.len()
+        self.shares_store(core) || core.core_config.saturating_sub(self.core_config) as usize >= self.stores.len()
+    }
+
+    /// Whether both know one core store, which proves that they are of one cluster.
+    #[must_use]
+    pub fn shares_store(&self, other: &Self) -> bool {
+        self.stores.iter().any(|store| other.stores.contains(store))
     }
 
     /// Whether it is of an earlier core configuration than `other`.

@@ -182,7 +182,7 @@ impl Membership {
         theirs: Option<Founding>,
     ) {
         let unidentified = self.known_founding(core).filter(|own| own.identity().or(env.shared.identity()).is_none());
-        if unidentified.zip(theirs).is_some_and(|(own, theirs)| own.accepts(&theirs)) {
+        if unidentified.zip(theirs).is_some_and(|(own, theirs)| own.shares_store(&theirs)) {
             return adopt(env, found);
         }
         let own = env.shared.identity().or_else(|| self.expected_identity(core));

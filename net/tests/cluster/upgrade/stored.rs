@@ -308,7 +308,8 @@ fn a_node_without_an_identity_recognizes_a_changed_core_by_its_stores() {
         manifest::store(&saved(cluster, 3), &Manifest { founding, ..written.clone() }).unwrap();
         start(cluster, &[3]);
     };
-    start_knowing(&mut cluster, json!({"era": 1, "stores": [1]}));
+    // So much earlier that the core could have replaced its store, which proves nothing.
+    start_knowing(&mut cluster, json!({"era": 0, "stores": [1]}));
     wait_for_log(&cluster, 3, "a node of another cluster of this name answers");
     cluster.node_mut(3).kill();
     // The core has since lost a voter.
