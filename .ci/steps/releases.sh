@@ -18,12 +18,12 @@ unpack_copy() {
 examples() {
     git ls-files -z | tar -c --null -T - | unpack_copy examples
     git archive $release engine/examples net/examples net/server/examples \
-        docs/{embedding,rust-machines,machine-replay}.md net/tests/cluster/machine_guide |
+        docs/{architecture,embedding,rust-machines,machine-replay}.md README.md net/tests/cluster/machine_guide |
         tar -x -m -C "$builds/released/examples"
     cargo_in_copy examples test --workspace --doc _page
     cargo_in_copy examples build --workspace --profile test --examples
     "$builds/debug/examples/ledger"
-    cargo_in_copy examples test --workspace --test cluster -- machine_guide:: order_book:: trading_feed::the_guide
+    cargo_in_copy examples test --workspace --test smoke --test cluster -- the_example_in_the_readme machine_guide:: order_book:: trading_feed::the_guide
 }
 
 # Builds the release and upgrades a loaded cluster from it, node by node.

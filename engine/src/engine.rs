@@ -191,8 +191,8 @@ impl Engine {
     /// A panic in one group is [contained](Engine::take_panics).
     ///
     /// A host without a core gives each group's first configuration, [with incarnations](GroupConfig::with_incarnation), and
-    /// must never start an incarnation twice. No upgrade is pending. A panic reaches the host, because
-    /// nothing could replace the replica.
+    /// must never start an incarnation twice. They take effect at the first [`Engine::end_turn`], and no upgrade is pending.
+    /// A panic reaches the host, because nothing could replace the replica.
     ///
     /// Cost: touches all the memory of the log, so that nothing is faulted in later.
     ///

@@ -21,8 +21,6 @@ impl FeatureVersion {
     pub const V3: Self = Self(3);
     /// Adds core store format 6.
     pub const V4: Self = Self(4);
-    /// Adds core store format 7.
-    pub const V5: Self = Self(5);
     /// Adds core store format 8.
     pub const V6: Self = Self(6);
     /// Adds core store format 9, and the entries and messages that `docs/changelog.md` lists.

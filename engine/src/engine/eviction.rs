@@ -224,7 +224,7 @@ mod tests {
         submit(&mut engine, Command::new(Op::Get, b"c"));
         end_turn(&mut engine);
         let load = engine.next_load().unwrap();
-        engine.finish_load(NOW, &load, Ok(Some(StoredValue::Text(VALUE.into()))));
+        engine.finish_load(NOW, &load, Ok(Some(StoredValue::Text(VALUE.into()))), None);
         for _ in 0..2 {
             end_turn(&mut engine);
             assert!(engine.eviction_demand() > 0);

@@ -53,12 +53,8 @@ impl Engine {
     }
 
     /// Handles the result of a load: the row if there is one, or the reason for the requests that fail. A turn must follow.
-    pub fn finish_load(&mut self, now: Instant, load: &Load, row: Result<Option<StoredValue>, String>) {
-        self.finish_load_with_ttl(now, load, row, None);
-    }
-
-    /// As [`Engine::finish_load`]. A row whose time to live is not positive counts as absent.
-    pub fn finish_load_with_ttl(
+    /// A row whose time to live is not positive counts as absent.
+    pub fn finish_load(
         &mut self,
         now: Instant,
         load: &Load,

@@ -155,8 +155,8 @@ pub enum Refusal {
     },
     /// A command, such as one that sets many keys at once, is larger than an entry can be.
     #[error(
-        "ERR command of {len} bytes is larger than the limit of {max} for one log entry (about four times limits.value_max; \
-         from feature version 5, 32 MiB for a request that writes at most 900000 keys or elements); split it"
+        "ERR command of {len} bytes is larger than the limit of {max} for one log entry (about four times limits.value_max, \
+         or 32 MiB for a request that writes at most 900000 keys or elements); split it"
     )]
     CommandTooLarge {
         /// Its length.

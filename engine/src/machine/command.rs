@@ -292,25 +292,11 @@ impl<'a> Command<'a> {
         bytes.get(FLAGS_AT).is_some_and(|flags| Flags(*flags).has(Flags::TTL))
     }
 
-    /// Whether an encoded command asks one replica what it holds, and no other one can answer for it.
-    #[inline]
-    #[must_use]
-    pub fn asks_replica(bytes: &[u8]) -> bool {
-        bytes.first() == Some(&(Op::Held as u8))
-    }
-
     /// Builds a query for the changes after an entry; see [`Op::Touched`].
     #[must_use]
     pub fn touched_behind(after: LogIndex, patience: core::time::Duration) -> Self {
         let (number, time) = (i64::try_from(after.0), i64::try_from(patience.as_nanos()));
         Self { number: number.unwrap_or(i64::MAX), time: time.unwrap_or(i64::MAX), ..Self::new(Op::Touched, b"") }
-    }
-
-    /// Whether an encoded command asks what has changed, and may have to wait for that.
-    #[inline]
-    #[must_use]
-    pub fn asks_for_changes(bytes: &[u8]) -> bool {
-        bytes.first() == Some(&(Op::Touched as u8))
     }
 }
 

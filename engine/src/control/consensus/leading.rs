@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use super::requests::Read;
 use super::{Core, CoreSettings, CoreStore, Entry, Role};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
@@ -12,6 +11,13 @@ use crate::control::policy::planner::Planner;
 use crate::control::state::{Activation, Command, Planned, State};
 use crate::control::types::record::Ask;
 use crate::util::flat::FlatMap;
+
+/// A read of a key that the core keeps.
+pub(super) struct Read {
+    pub(super) from: ReplicaId,
+    pub(super) number: u64,
+    pub(super) key: String,
+}
 
 /// The leader's volatile state, which its successor does not need.
 pub(super) struct Leadership {

@@ -2,7 +2,7 @@
 //!
 //! The leader proposes a request or answers it directly. Other core nodes drop it, and the sender retries.
 
-use super::leading::Proposal;
+use super::leading::{Proposal, Read};
 use super::voting::Ruling;
 use super::{Core, CoreOutput, CoreStore, ReplaceError, Role};
 use crate::base::feature::FeatureVersion;
@@ -18,13 +18,6 @@ use crate::control::types::reserved::{Query, Request, needs_version};
 use crate::control::types::roster::RosterError;
 use crate::control::upgrade::OLDEST;
 use crate::util::flat::FlatMap;
-
-/// A read of a key that the core keeps.
-pub(super) struct Read {
-    from: ReplicaId,
-    number: u64,
-    key: String,
-}
 
 impl<S: CoreStore> Core<S> {
     /// As [`CoreInput::Register`](super::CoreInput::Register), for a process that has loaded a write-ahead log.

@@ -45,7 +45,7 @@ pub struct NextVoters {
 #[non_exhaustive]
 pub enum VoterError {
     /// The request cannot be decoded, or a release that is still running has refused it.
-    #[error("ERR changing the core needs feature version 3; run `quorate upgrade finalize`; nothing was changed")]
+    #[error("ERR the core cannot make this change now; retry, or finish the upgrade; nothing was changed")]
     NeedsUpgrade,
     /// A new voter is down.
     #[error("UNAVAILABLE node {0} is down; start it, or promote another node; nothing was changed")]

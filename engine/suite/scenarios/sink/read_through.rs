@@ -63,7 +63,7 @@ impl Stage {
 
     fn finish(&mut self, load: &Load, row: Result<Option<StoredValue>, String>) {
         let now = self.cluster.now();
-        self.cluster.engine_mut(A).finish_load(now, load, row);
+        self.cluster.engine_mut(A).finish_load(now, load, row, None);
         self.cluster.settle();
     }
 

@@ -156,7 +156,7 @@ impl Sim {
             Event::Result(load, row, ttl_ns) => {
                 let node = self.nodes.get_mut(&id).filter(|node| node.nonce == nonce);
                 if let Some(engine) = node.and_then(|node| node.engine_mut()) {
-                    engine.finish_load_with_ttl(clock, &load, row, ttl_ns);
+                    engine.finish_load(clock, &load, row, ttl_ns);
                     self.want_turn(id, self.now);
                 }
             }

@@ -21,7 +21,7 @@ const LOGGED_KEYS_MAX: usize = 64;
 pub(super) fn finish_load(shard: &mut Shard, now: Instant, load: &Load, row: Result<Option<Stored>, String>) {
     let ends_at_ns = row.as_ref().ok().and_then(|row| row.as_ref()?.ends_at_ns);
     let ttl_ns = ends_at_ns.map(|at| at.saturating_sub_unsigned(cluster_time::now_ns()));
-    shard.engine_mut().finish_load_with_ttl(now, load, row.map(|row| row.map(|it| it.value)), ttl_ns);
+    shard.engine_mut().finish_load(now, load, row.map(|row| row.map(|it| it.value)), ttl_ns);
 }
 
 pub(super) fn report_rollbacks(sink: &mut Sink, env: &Env) {
