@@ -9,6 +9,11 @@ use crate::protocol::entry::Entry;
 use super::Engine;
 
 impl Engine {
+    /// Whether a lazy follower is owed entries.
+    pub(crate) fn holds_entries_back(&self) -> bool {
+        self.shared.fanout.has_entries()
+    }
+
     pub(crate) fn has_delayed_notice(&self) -> bool {
         self.shared.notices.has_delayed()
     }

@@ -81,7 +81,7 @@ fn no_read_is_stale() {
     let one = Bounds { ticks: 1, ..by(&[2]) };
     explore("a lease, a write", Bounds { writes: 1, leased: true, ..one.clone() });
     explore("a lease, a renewal", Bounds { renewals: 1, ..one.clone() });
-    // A batch never leaves in the last tick, so only this has a write of that tick at either follower.
+    // As with `replication.lazy_followers = false`, and in the in-process cluster.
     explore("a lease, a write to all", Bounds { writes: 1, leased: true, has_lazy_followers: false, ..one.clone() });
     explore_long("a lease, a write, a renewal", Bounds { renewals: 1, writes: 1, ..one });
 }

@@ -15,6 +15,7 @@ use quorate::feed::{Dialect, Feed as _, FeedError, Format, Options, Pacer, Reade
 
 use crate::needs::recording;
 
+#[expect(clippy::result_large_err, reason = "it returns what the reader does")]
 fn open(path: &std::path::Path, options: &Options) -> Result<Reader, FeedError> {
     Reader::open(path, (options, &[]), &Dialect::default())
 }

@@ -62,11 +62,12 @@ pub(crate) struct Fanout {
     distances: Arc<Distances>,
 }
 
-/// Leaves out the settings and the statistics.
+/// Leaves out the settings, the statistics and the pace, which only delays commit notices. The model does not wait for those, and
+/// would have a state for each batch of a burst.
 impl Hash for Fanout {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let Self { ranking, batch, batch_at, paced_until, has_entries, loaded_until, has_subscribers, .. } = self;
-        (ranking, batch, batch_at, paced_until, has_entries, loaded_until, has_subscribers).hash(hasher);
+        let Self { ranking, batch, batch_at, has_entries, loaded_until, has_subscribers, .. } = self;
+        (ranking, batch, batch_at, has_entries, loaded_until, has_subscribers).hash(hasher);
     }
 }
 
@@ -285,6 +286,20 @@ impl Fanout {
         }
         let awaited = self.ranking.iter().filter(|ranked| ranked.is_awaited);
         earlier(self.batch_at, awaited.filter_map(|ranked| ranked.late_at).min())
+    }
+
+    /// Whether the batch has entries that are held back.
+    #[cfg(feature = "testing")]
+    pub(crate) fn has_entries(&self) -> bool {
+        self.has_entries
+    }
+
+    /// Makes a batch with entries due.
+    #[cfg(feature = "testing")]
+    pub(crate) fn hasten(&mut self, now: Instant) {
+        if self.has_entries {
+            self.batch_at = Some(now);
+        }
     }
 
     /// Begins to send the batch. The caller must [take](Fanout::pop) all of its groups.

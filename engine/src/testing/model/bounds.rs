@@ -37,7 +37,7 @@ pub struct Bounds {
     /// Whether every lease is `lease_ticks` long. Otherwise leaders ask only for the leases that their reads need, which end at
     /// the next tick.
     pub has_fixed_lease: bool,
-    /// Whether leaders hold entries back, until the next tick, from the followers that a commit does not need.
+    /// Whether leaders hold entries back from the followers that a commit does not need.
     pub has_lazy_followers: bool,
 }
 

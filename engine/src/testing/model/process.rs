@@ -65,7 +65,7 @@ pub(super) struct Process {
 pub(super) enum Act {
     /// A message arrives.
     Read(u32),
-    /// A turn has no input: time has passed, or committed entries are left to apply.
+    /// A turn has no input: time has passed, or entries are left to apply or to send to lazy followers.
     Wake,
     /// A client writes; each write has a number.
     Write(u8),
@@ -266,6 +266,9 @@ impl Processes {
         self.steps += 1;
         let (now, group) = (at_tick(tick), self.group_in(engine));
         engine.set_idle(act == Act::Wake);
+        if act == Act::Wake {
+            engine.shared_mut().fanout.hasten(now);
+        }
         match act {
             Act::Read(mail) => {
                 let mail = mails.get(mail).clone();
@@ -353,7 +356,7 @@ impl View {
             epoch: status.epoch,
             promise: engine.promise(group),
             leads: !matches!(status.state, GroupState::Following { .. } | GroupState::Installing),
-            wake_at: if engine.is_behind() { Some(START) } else { engine.wake_at() },
+            wake_at: if engine.is_behind() || engine.holds_entries_back() { Some(START) } else { engine.wake_at() },
         }
     }
 

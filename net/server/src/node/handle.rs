@@ -325,10 +325,11 @@ mod tests {
                 };
                 assert_eq!(ended.err(), expected, "{client}: {faults:?}");
                 let attempts = faults.len() + usize::from(expected.is_none());
-                assert_eq!(script.ids.len(), attempts, "{client}: {faults:?}");
-                // After this refusal a client tries an id without a lane.
+                // After this refusal a client tries an id without a lane, unless the id is the caller's.
                 let renewed = faults.iter().position(|fault| matches!(fault, Refused(NotBuilt)));
                 let same = &script.ids[..renewed.map_or(attempts, |at| at + 1)];
+                let attempts = if client == "handle" { same.len() } else { attempts };
+                assert_eq!(script.ids.len(), attempts, "{client}: {faults:?}");
                 assert!(same.iter().all(|id| *id == same[0]), "{client}: {faults:?}");
             }
         }

@@ -204,6 +204,13 @@ fn a_restore_at_version_2_that_crashed_gets_the_rest_of_its_core_keys() {
 }
 
 #[test]
+fn a_clean_stop_of_version_2_resumes_whole() {
+    for late in [None, Some(2)] {
+        resume(&mut with_disks_of_version_2("stopped", "memory"), late, LATEST, assert_version_2_is_whole);
+    }
+}
+
+#[test]
 fn a_crash_of_version_3_resumes_whole() {
     resume_after_crash(VERSION_3);
     resume_release(VERSION_3, "", "sync", Some(1));

@@ -120,8 +120,8 @@ mod tests {
                 let mut reply = Vec::new();
                 Replica::new().state.apply(ENTRY, Slot(0), LogTime(0), &command, &mut AnswerSink::into(&mut reply));
                 let Some((Answer::Bulk(session), _)) = Answer::read(&reply) else { panic!("{reply:?}") };
-                let suffix: i64 = str::from_utf8(session).unwrap().split_once('.').unwrap().1.parse().unwrap();
-                assert_eq!(suffix <= ORDER_OFFERED, expected);
+                let suffix = str::from_utf8(session).unwrap().split_once('.').map(|(_, suffix)| suffix.parse::<i64>());
+                assert_eq!(suffix.is_some_and(|suffix| suffix.unwrap() <= ORDER_OFFERED), expected);
             }
         }
     }
