@@ -105,6 +105,7 @@ impl Instances {
         self.outbox(slot, key).filter(|outbox| !outbox.is_empty()).into_iter().flat_map(Outbox::streams)
     }
 
+    #[cfg(feature = "testing")]
     pub(crate) fn pending_bytes(&self, slot: Slot, key: &[u8]) -> usize {
         self.callee(slot, key).pending_bytes()
     }
