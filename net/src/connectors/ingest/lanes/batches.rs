@@ -349,8 +349,8 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_without_lanes_or_a_denial_ends_batching() {
-        for outcome in [done(Answer::Bulk(b"5-7")), refused(RefusalCode::NotBuilt)] {
+    fn a_denied_session_ends_batching() {
+        for outcome in [done(Answer::Error(b"NOPERM")), refused(RefusalCode::NotBuilt)] {
             let mut batches = Batches::default();
             request(&mut batches, LEN_MIN, NOW).unwrap();
             assert_eq!(judge(&mut batches, outcome).unwrap(), "");
