@@ -170,13 +170,17 @@ fn pending_events_survive_a_snapshot_and_wait_for_an_entry_that_fits() {
     copy.check();
 }
 
+/// Only an add without the mark *unlimited* has that limit.
 #[test]
 #[ignore = "slow; `.ci/run` runs it"]
 fn a_stream_at_the_size_limit_drops_its_oldest_events() {
     let mut state = replica::<0>(State::new);
     for id in 1..=1_300 {
         call(&mut state, &[0; 60_000]);
-        assert_eq!(emit(&mut state, 1 << 20), id);
+        let mut entry = entries(&state, 1 << 20).remove(0);
+        clear_marks(&mut entry, UNLIMITED);
+        apply(&mut state, &entry);
+        assert_eq!(last_id(state.keys(), slot_of(KEY), STREAM), Some(id));
     }
     assert!(state.used_bytes() < 68 << 20);
 }
