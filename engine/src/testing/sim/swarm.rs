@@ -250,7 +250,7 @@ pub fn features(seed: u64) -> Vec<&'static str> {
     Features::of_seed(seed, Mode::Core).rows().map(|row| row.name).collect()
 }
 
-/// Iterates over the seeds from `first` on that draw all of these [`features`], and none of those that follow a `!`. It ends if
+/// Iterates over the seeds from `first` on that draw all of these features, and none of those that follow a `!`. It ends if
 /// there seem to be no more.
 pub fn seeds_with(first: u64, wanted: &[&str]) -> impl Iterator<Item = u64> {
     const GAP_MAX: usize = 100_000;
