@@ -19,7 +19,7 @@
 //! the wire version and the (node, incarnation, CPU) of both ends, so later frames omit them. A version mismatch is
 //! reported with both numbers, so the magic and version fields must never move.
 //!
-//! Input is untrusted until [`Frames::next`] or [`decode`] returns it as a [`Frame`]. All validation happens there, and
+//! Input is untrusted until [`Frames::next`] or `decode` returns it as a [`Frame`]. All validation happens there, and
 //! later code does not check lengths again. Encoding is canonical: reserved fields must be zero.
 //!
 //! A client may put the writes that it has in flight to one slot in a *chain*: their epoch is 2^61 plus the same random number of 24
