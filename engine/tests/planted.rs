@@ -44,7 +44,7 @@ use quorate_engine::serving::{Changed, Tracker};
 use quorate_engine::slots::{SlotRange, slot_of};
 use quorate_engine::sync::lines::LineWriter;
 use quorate_engine::sync::lines::leased::LeasedWriter;
-use quorate_engine::testing::cluster::End;
+use quorate_engine::testing::cluster::{Cluster, End};
 use quorate_engine::testing::sim::{
     Mode, PLAN_PERIOD, STORM_SEEDS, a_late_copy_of_a_resent_write_is_refused, a_pipeline_outlives_its_leader,
     a_read_at_the_leaders_node_keeps_its_place_without_an_entry,
@@ -53,7 +53,7 @@ use quorate_engine::testing::sim::{
 use quorate_engine::testing::wheel_model::run_bytes;
 use quorate_engine::time::Instant;
 
-use crate::support::{Calls, G, config, grant, items, set, start, three};
+use crate::support::{Calls, G, config, fixed_lease, grant, items, set, start, three};
 
 /// How many seeds are tried for one bug.
 const SEEDS: usize = 1_000;
@@ -217,9 +217,14 @@ const SCENARIOS: &[(u32, fn())] = &[
 /// Detected by a test of the transport, which is outside the engine.
 const TRANSPORT: u32 = common::OUTBOX_UNBOUNDED;
 
+/// Starts a group whose leader has a full read lease, which an adaptive one would be only after some reads.
+fn with_standing_lease() -> Cluster {
+    start(3, 3, 2, fixed_lease())
+}
+
 fn a_late_acknowledgement_renews_no_read_lease() {
     let [leader, follower] = [1, 2].map(NodeId);
-    let mut cluster = three();
+    let mut cluster = with_standing_lease();
     let write = cluster.set(b"k", b"1");
     cluster.end_turn(leader);
     cluster.deliver_at_once(leader, follower);
@@ -234,7 +239,7 @@ fn a_late_acknowledgement_renews_no_read_lease() {
 /// The successor holds an acknowledged write, and does not know that it is committed.
 fn a_new_leader_reads_only_after_the_entries_that_it_inherits() {
     let [leader, next] = [1, 2].map(NodeId);
-    let mut cluster = three();
+    let mut cluster = with_standing_lease();
     let write = cluster.set(b"k", b"1");
     cluster.exchange(leader, next);
     cluster.assert_done(write);
@@ -404,7 +409,7 @@ fn a_new_leader_waits_for_readers() {
 /// The connection to the reader is congested: it gets its lease, but not the earlier write.
 fn a_reader_must_hold_the_writes_that_did_not_wait_for_it() {
     let [leader, other, reader] = [1, 2, 3].map(NodeId);
-    let mut cluster = three();
+    let mut cluster = with_standing_lease();
     cluster.set_busy(leader, reader, true);
     let write = cluster.submit_coherent(set(b"match", b"2-0"));
     cluster.end_turn(leader);
@@ -420,7 +425,7 @@ fn a_reader_must_hold_the_writes_that_did_not_wait_for_it() {
 /// The new leader has the log, but the old one may still serve reads.
 fn an_inactive_leader_grants_no_lease() {
     let [leader, next, reader] = [1, 2, 3].map(NodeId);
-    let mut cluster = three();
+    let mut cluster = with_standing_lease();
     cluster.isolate(leader);
     cluster.take_over(G, next);
     for _ in 0..4 {

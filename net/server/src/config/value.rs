@@ -281,7 +281,7 @@ pub enum Kind {
         /// Maximum number of patterns.
         len_max: usize,
     },
-    /// Keys that become rows of tables: see [`TableMap`].
+    /// Keys that become rows of tables: see `TableMap`.
     Tables {
         /// Maximum number of mappings.
         len_max: usize,
