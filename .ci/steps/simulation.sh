@@ -1,10 +1,10 @@
 # Searches for bugs: simulator seeds, models, interleavings and property tests.
 
-# More seeds and larger models than in the two tiers.
+# More seeds and longer scenarios than in the two tiers.
 seeds() {
     local sim="$builds/debug/quorate-sim"
     # This builds the simulator too.
-    cargo test --workspace --no-fail-fast --test model --test scenarios -- --ignored extended::
+    cargo test --workspace --no-fail-fast --test scenarios -- --ignored extended::
     trap wait EXIT
     "$sim" --first 100001000 --seeds 450 &
     "$sim" --first 100000100 --seeds 200
@@ -29,9 +29,9 @@ planted() {
     cargo test --workspace --test unit_server -- --ignored a_planted_bug_is_found | grep -F 'a_planted_bug_is_found ... ok'
 }
 
-# The largest of the sizes that the model explores, and rules of the protocol that are taken away: it must miss each.
+# The larger sizes that the model explores, and rules of the protocol that are taken away: it must miss each.
 model() {
-    cargo test --workspace --test model -- --ignored --skip extended::
+    cargo test --workspace --test model -- --ignored
     # What RUSTFLAGS do, but for our own crates only: all others are compiled already.
     RUSTC_WORKSPACE_WRAPPER="$(script rustc-planted 'exec "$@" --cfg planted')" \
         cargo test --workspace --test model

@@ -36,7 +36,7 @@ mod extended {
     use super::*;
 
     #[test]
-    #[ignore = "slow; `.ci/run seeds` runs it"]
+    #[ignore = "slow; `.ci/run model` runs it"]
     fn two_takeovers_or_three_members() {
         assert_eq!(checked("short leases, two takeovers", pair(2)), None);
         assert_eq!(checked_with_cut_link("short leases, two takeovers, a cut link", pair(2)), None);

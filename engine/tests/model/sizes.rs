@@ -91,7 +91,7 @@ mod extended {
     use super::*;
 
     #[test]
-    #[ignore = "slow; `.ci/run seeds` runs it"]
+    #[ignore = "slow; `.ci/run model` runs it"]
     fn more_takeovers_writes_and_leases() {
         explore("a takeover, two writes", Bounds { writes: 2, ..by(&[2]) });
         explore("two takeovers, no write", Bounds { order: Order::Any(2), writes: 0, ..by(&[2, 3]) });
@@ -103,7 +103,7 @@ mod extended {
     }
 
     #[test]
-    #[ignore = "slow; `.ci/run seeds` runs it"]
+    #[ignore = "slow; `.ci/run model` runs it"]
     fn a_fourth_member_and_unreliable_links() {
         let grow = Bounds { nodes: 4, writes: 1, changes: vec![live(&[1, 2, 3, 4])], ..Bounds::default() };
         explore("from three to four", grow.clone());
