@@ -64,7 +64,9 @@ const COUNTING_SCRIPT: &str = "return redis.call('INCR', KEYS[1])";
 pub(super) fn write(cluster: &Cluster, release: Release, tag: &str) {
     for line in release.writes.replace('@', tag).lines() {
         let request: Vec<String> = serde_json::from_str(line).expect("a list of arguments");
-        let reply = ask_with(cluster, 2, &request.iter().map(String::as_str).collect::<Vec<_>>());
+        let arguments: Vec<&str> = request.iter().map(String::as_str).collect();
+        // The released binary is not optimised, and refuses scripts for a moment after a slow one.
+        let reply = until(line, || Some(ask_with(cluster, 2, &arguments)).filter(|reply| !reply.is_error("OVERLOAD")));
         assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
     }
 }
