@@ -38,7 +38,7 @@ impl Engine {
     /// If outputs were not taken.
     pub(crate) fn fingerprint(&self, hasher: &mut impl Hasher) {
         // The scrub decides when damage is found, and nothing where there is none.
-        // What a cache keeps is judged by what it answers.
+        // What a cache keeps is judged by what it answers. The model times no rounds.
         let Self {
             shared,
             groups,

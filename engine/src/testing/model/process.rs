@@ -243,6 +243,8 @@ impl Processes {
         let mut engine = Engine::new(self.settings.clone(), me, vec![GroupConfig::undecided(GROUP, self.slots)]);
         engine.advance_upgrade(UpgradeStage::Finalized);
         engine.set_containing(false);
+        // A timed round is a lease request, which `Bounds::renewals` explores. It would keep the first write from being lazy.
+        engine.shared_mut().quorums.timer.finish(Instant(u64::MAX));
         engine
     }
 
