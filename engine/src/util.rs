@@ -1,7 +1,6 @@
 //! Data structures that know nothing of replication: queues, the timer wheel and lock-free primitives.
 
 pub(crate) mod block_queue;
-#[doc(hidden)]
 pub(crate) mod command_buffer;
 #[doc(hidden)]
 pub mod flat;
