@@ -19,7 +19,7 @@ impl State {
     pub(crate) fn cost_of(&self, command: &Command<'_>) -> Duration {
         let (command, mut cost) = (command.executed(), Duration::ZERO);
         // Only a transaction runs its nested commands now.
-        if command.executed().is_transaction() {
+        if command.is_transaction() {
             command.for_each_leaf(&mut |leaf| cost += collections::cost_of(&self.kv, leaf));
         } else {
             cost = collections::cost_of(&self.kv, &command);
