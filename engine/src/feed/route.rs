@@ -112,7 +112,7 @@ impl Route<'_> {
     ///
     /// The host can ask the nodes of `is_relayed` through another. That counts only on the way round the members: it does not make a
     /// replica current.
-    pub fn resolve_with_relays(&self, is_relayed: &dyn Fn(NodeId) -> bool, read: impl FnOnce(bool) -> Finding) -> Hop {
+    pub fn resolve(&self, is_relayed: &dyn Fn(NodeId) -> bool, read: impl FnOnce(bool) -> Finding) -> Hop {
         if let Some(hop) = self.instead_of_reading() {
             return hop;
         }
@@ -300,7 +300,7 @@ mod tests {
                 is_linked: &|node| linked.contains(&node.0),
                 is_down: &|_| false,
             };
-            match route.resolve_with_relays(&|node| relayed.contains(&node.0), |_| finding) {
+            match route.resolve(&|node| relayed.contains(&node.0), |_| finding) {
                 Hop::Ask(node, hops) => Some((node.0, hops)),
                 Hop::Reply(_) => None,
             }

@@ -94,7 +94,7 @@ impl LogQuery<'_> {
             is_linked: &|node| front.link_to(node, self.group).is_some(),
             is_down: &|node| front.env.shared.exchange.nodes().get(&node).is_some_and(|known| !known.is_up),
         };
-        route.resolve_with_relays(&|node| self.relay_to(front, node).is_some(), read)
+        route.resolve(&|node| self.relay_to(front, node).is_some(), read)
     }
 
     fn relay_to(&self, front: &Front, node: NodeId) -> Option<NodeId> {
