@@ -108,7 +108,7 @@ impl Broadcast {
         Self { inherited_through }
     }
 
-    /// Sends the messages of the applied entries, and discards them so that they are not relayed as well.
+    /// Sends the messages of the applied entries, and discards them.
     pub(super) fn advance(&self, replica: &mut Replica, outputs: &mut OutputQueue) {
         let Some(outbox) = replica.effects.outbox_mut() else { return };
         for (channel, payload) in outbox.after(self.inherited_through).flat_map(Publication::messages) {

@@ -97,7 +97,7 @@ impl Cluster {
         Self::start_at(config, machines, UpgradeStage::Finalized)
     }
 
-    /// Starts three nodes with one group, whose engines are at this feature version.
+    /// Starts three nodes with one group, whose engines are at this stage of an upgrade.
     #[must_use]
     pub fn start_at(config: Config, machines: Machines, upgrade: UpgradeStage) -> Self {
         Self { machines, upgrade, ..Self::stopped(3, 1, 3, 2, config) }.start_nodes(3)

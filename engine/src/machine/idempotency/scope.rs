@@ -47,7 +47,7 @@ impl Scope {
         Self(digest_of_record(0, user.unwrap_or_default().as_bytes(), b"").to_le_bytes())
     }
 
-    /// Encodes a request id in the scope of a named user, or else of `default`. Returns `None` if `version` has no scopes or the id
+    /// Encodes a request id in the scope of a named user, or else of `default`. Returns `None` before finalization, or if the id
     /// needs none, like the random ids with a deadline that the native clients choose.
     #[must_use]
     pub fn encode(id: &[u8], user: Option<&str>, upgrade: UpgradeStage) -> Option<Vec<u8>> {

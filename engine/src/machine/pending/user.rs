@@ -96,7 +96,7 @@ pub(super) fn refuse(terms: &[u8], write: &Command<'_>, said: &Said<'_>) -> Opti
     })
 }
 
-/// Returns the `number` of a submission or cancellation as sent by a named user, if `version` has one.
+/// Returns the `number` of a submission or cancellation as sent by a named user, once the upgrade is finalized.
 #[inline]
 pub(in crate::machine) fn sender_mark(write: &Command<'_>, user: Option<&str>, upgrade: UpgradeStage) -> Option<i64> {
     (takes_sender(write) && user.is_some() && upgrade == UpgradeStage::Finalized)

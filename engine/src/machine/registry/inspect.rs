@@ -36,7 +36,7 @@ impl<'a> Command<'a> {
         if is_valid { Ok(()) } else { Err(CommandError::Items { op: self.op }) }
     }
 
-    /// Whether a cluster at `version` must refuse this valid command, because some node may not understand it.
+    /// Whether a cluster at this stage must refuse this valid command, because some node may not understand it.
     #[inline]
     #[must_use]
     #[doc(hidden)]

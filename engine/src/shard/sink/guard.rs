@@ -96,7 +96,7 @@ impl Guard {
         self.may_set_aside
     }
 
-    /// Returns the feature version that every node which shares the database supports.
+    /// Returns whether every node which shares the database is known to run this release.
     #[must_use]
     pub fn upgrade(&self) -> UpgradeStage {
         self.upgrade

@@ -59,7 +59,7 @@ impl Upgrade {
         if self.outdated.contains(&node) { self.first_version } else { FeatureVersion::LATEST }
     }
 
-    /// Returns the cluster's version as a node knows it.
+    /// Returns the stage of the upgrade as a node knows it.
     pub(super) fn known_at(&self, node: NodeId, now: u64) -> UpgradeStage {
         let has_learned = self.finalized_at.is_some_and(|at| at + self.delays_ns[&node] <= now);
         if has_learned { UpgradeStage::Finalized } else { self.first_version.into() }

@@ -15,7 +15,7 @@ use crate::machine::state::State;
 
 const ALL: SlotRange = SlotRange { first: Slot(0), last: Slot(16_383) };
 
-/// Whose node has received a command, and which feature version that node knew.
+/// Whose node has received a command, and what that node knew of the upgrade.
 type Sender = (Option<&'static str>, UpgradeStage);
 
 const ANN: Sender = (Some("ann"), UpgradeStage::Finalized);

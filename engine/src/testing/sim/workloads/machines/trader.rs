@@ -191,8 +191,8 @@ impl Trader {
         let call = Call::new(self.key.as_bytes(), Book::NAME, &input).with_id(id.as_bytes(), Duration::from_secs(3600));
         let command = call.expect("the id is short").command(&mut buffer);
         command.encode_into(&mut bytes);
-        let version = if self.has_upgrade { UpgradeStage::Pending } else { UpgradeStage::Finalized };
-        attribute(&command, user, version).unwrap_or(bytes)
+        let upgrade = if self.has_upgrade { UpgradeStage::Pending } else { UpgradeStage::Finalized };
+        attribute(&command, user, upgrade).unwrap_or(bytes)
     }
 }
 
