@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 pub struct NodeStatus {
     #[serde(flatten)]
     pub report: Report,
-    /// Tells a native client which commands every node can decode.
+    /// The previous release's `quorate ingest` frees its records only if this is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub feature_version: Option<u8>,
     pub version: String,

@@ -36,7 +36,7 @@ pub struct Parts {
     /// For `EXEC`: how each element of the reply is made.
     queued: Option<Arc<[QueuedReply]>>,
     upgrade: UpgradeStage,
-    /// Whether the node has yet to learn the cluster's feature version.
+    /// Whether the node has yet to register, and so may not know that the upgrade is finalized.
     is_starting: bool,
     /// How long application ids are remembered, if not for the default time.
     id_retention: Option<Duration>,
@@ -55,7 +55,7 @@ pub struct Part<'a> {
 }
 
 impl Parts {
-    /// Creates parts that may hold the commands of this feature version.
+    /// Creates parts that may hold the commands which a cluster allows at this stage. The default is a pending upgrade.
     #[must_use]
     pub fn at(upgrade: UpgradeStage) -> Self {
         Self { upgrade, ..Self::default() }

@@ -33,7 +33,7 @@ impl Members {
         }
     }
 
-    /// Merges the roster of a core below feature version 3 with the configuration.
+    /// Merges the roster of a core that has no directory yet with the configuration.
     pub(crate) fn from_roster(
         facts: &Facts,
         listeners: &BTreeMap<NodeId, ListenerAddresses>,
