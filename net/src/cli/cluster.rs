@@ -2,7 +2,6 @@
 
 pub(crate) mod core;
 pub(crate) mod drain;
-pub(crate) mod event_summary;
 pub mod events;
 pub(super) mod partition;
 pub(super) mod safe_to_stop;

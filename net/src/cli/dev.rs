@@ -13,12 +13,12 @@ use clap::{Arg, Args, Command, ValueEnum};
 use quorate_client::clock;
 use quorate_server::config::DatabaseAddress;
 use quorate_server::config::is_origin;
+use quorate_server::report::happenings::{Happenings, Line};
 use quorate_server::sink;
 use serde_json::Value;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use super::cluster::event_summary::{Happenings, Line};
 use super::cluster::events;
 use super::cluster::status::TIMEOUT;
 use super::resp_client::Asker;

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_engine::flat::FlatMap;
+use quorate_server::report::happenings::{Happenings, Line};
 use serde_json::{Value, json};
 
 use super::{REPLY_TIMEOUT, on_started, with_heartbeat};
-use crate::cli::cluster::event_summary::{Happenings, Line};
 use crate::cli::cluster::events;
 use crate::cli::dev::{self, LocalArguments, stop_flag};
 use crate::cli::local_cluster::{LocalCluster, LocalOptions};

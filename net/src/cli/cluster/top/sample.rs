@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use quorate_engine::control::balance::Progress;
 use quorate_engine::flat::FlatMap;
+use quorate_server::report::happenings::{Happenings, Line};
 use quorate_server::report::stats::{Latencies, Stats};
 
-use crate::cli::cluster::event_summary::{Happenings, Line};
 use crate::cli::cluster::events;
 use crate::cli::cluster::status::TIMEOUT;
 use crate::cli::endpoint::ConnectArgs;

@@ -1,5 +1,6 @@
 //! Draws an [`Overview`].
 
+use quorate_server::report::happenings;
 use quorate_server::report::stats::Latencies;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -8,7 +9,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Cell, Paragraph, RenderDirection, Row, Sparkline, Table, Widget as _, Wrap};
 
 use super::sample::{Activity, NodeRow, Overview, quantile};
-use crate::cli::cluster::{event_summary, partition};
+use crate::cli::cluster::partition;
 use crate::cli::terminal::escaped;
 
 const TEXT_WIDTH: u16 = 120;
@@ -146,11 +147,11 @@ fn move_lines(overview: &Overview) -> Vec<Line<'static>> {
 }
 
 fn event_lines(overview: &Overview) -> Vec<Line<'static>> {
-    let line = |(time, line): &(String, event_summary::Line)| {
+    let line = |(time, line): &(String, happenings::Line)| {
         let (text, color) = match line {
-            event_summary::Line::Trouble(text) => (text, Color::Red),
-            event_summary::Line::TakenOver { text, .. } => (text, Color::Yellow),
-            event_summary::Line::Whole(text) => (text, Color::Green),
+            happenings::Line::Trouble(text) => (text, Color::Red),
+            happenings::Line::TakenOver { text, .. } => (text, Color::Yellow),
+            happenings::Line::Whole(text) => (text, Color::Green),
         };
         Line::from(vec![format!("{time} ").dark_gray(), escaped(text).fg(color)])
     };
