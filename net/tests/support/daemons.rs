@@ -236,7 +236,7 @@ pub(crate) struct Cluster {
     nodes: Vec<Daemon>,
     ports: Ports,
     folder: TempDir,
-    password: Option<&'static str>,
+    pub(crate) password: Option<&'static str>,
 }
 
 /// One of its nodes.

@@ -1,41 +1,15 @@
 //! A rolling upgrade of a cluster that has a password, but neither a secret nor TLS.
 
-use std::path::PathBuf;
-
-use nix::sys::signal::Signal;
-use quorate::client::ClientOptions;
-
+use super::rolling::{replace_under_load, start_load};
 use super::{cli, released};
 use crate::admin::wait_until_ready;
 use crate::daemons::{Cluster, Shape, until};
-use crate::load::Load;
 use crate::operator::wait_for_log;
 use crate::password::UNPROVED;
 use crate::resp::Reply;
 
 const PASSWORD: &str = "the-password";
 const NODES: [u16; 3] = [1, 2, 3];
-
-fn start_load(cluster: &Cluster, node: u16) -> Load {
-    Load::start(ClientOptions { password: PASSWORD.to_owned(), ..cluster.client(node) }, 100)
-}
-
-/// Replaces a node's binary as the manual describes, while a client writes through another node.
-fn replace_under_load(cluster: &mut Cluster, node: u16, binary: Option<PathBuf>) {
-    let other = node % 3 + 1;
-    let load = start_load(cluster, other);
-    load.advance(2_000);
-    cli(cluster, other, &["drain", &node.to_string(), "--wait", "--password", PASSWORD]).expect("two replicas remain");
-    let daemon = cluster.node_mut(node);
-    daemon.signal(Signal::SIGTERM);
-    assert!(daemon.end().success());
-    daemon.binary = binary;
-    daemon.start();
-    wait_for_members(cluster);
-    load.advance(100);
-    load.stop().assert_held(cluster, node);
-    cluster.assert_equal(&NODES);
-}
 
 fn wait_for_members(cluster: &Cluster) {
     for node in NODES {
@@ -71,7 +45,7 @@ fn upgrade_with_voters(voters: &[u16]) {
     wait_for_members(&cluster);
     let release = || Some(released());
     for (node, binary) in [(3, None), (1, None), (2, None), (3, release()), (1, release()), (1, None), (3, None)] {
-        replace_under_load(&mut cluster, node, binary);
+        replace_under_load(&mut cluster, node, binary, wait_for_members);
     }
     let change = ["CONFIG", "SET", "requirepass", PASSWORD];
     assert!(cluster.log_in(2).ask(&change).error().contains("finalize"));
@@ -81,7 +55,7 @@ fn upgrade_with_voters(voters: &[u16]) {
     until("the password can be set", || (cluster.log_in(2).ask(&change) == Reply::ok()).then_some(()));
     load.advance(2_000);
     load.stop().assert_held(&cluster, 3);
-    replace_under_load(&mut cluster, 2, None);
+    replace_under_load(&mut cluster, 2, None, wait_for_members);
 
     cluster.node_mut(3).kill();
     cluster.node(3).lose_disk();

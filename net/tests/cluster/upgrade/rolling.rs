@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use nix::sys::signal::Signal;
+use quorate::client::ClientOptions;
 use quorate::report::GroupEntry;
 
 use super::records::{VERSION_6, assert_written, next_cursor, write};
@@ -36,18 +37,26 @@ fn wait_for_full_membership(cluster: &Cluster) {
     }
 }
 
-/// Replaces a node's binary as the manual describes, while a client writes through another node.
-fn replace_under_load(cluster: &mut Cluster, node: u16, binary: Option<PathBuf>) {
+pub(super) fn start_load(cluster: &Cluster, node: u16) -> Load {
+    let password = cluster.password.unwrap_or_default().to_owned();
+    Load::start(ClientOptions { password, ..cluster.client(node) }, 100)
+}
+
+/// Replaces a node's binary as the manual describes, while a client writes through another node. `wait` returns once it is a member.
+pub(super) fn replace_under_load(cluster: &mut Cluster, node: u16, binary: Option<PathBuf>, wait: fn(&Cluster)) {
     let other = node % 3 + 1;
-    let load = Load::start(cluster.client(other), 100);
+    let load = start_load(cluster, other);
     load.advance(2_000);
-    cli(cluster, other, &["drain", &node.to_string(), "--wait"]).expect("two replicas remain");
+    let id = node.to_string();
+    let mut drain = vec!["drain", &id, "--wait"];
+    drain.extend(cluster.password.into_iter().flat_map(|password| ["--password", password]));
+    cli(cluster, other, &drain).expect("two replicas remain");
     let daemon = cluster.node_mut(node);
     daemon.signal(Signal::SIGTERM);
     assert!(daemon.end().success());
     daemon.binary = binary;
     daemon.start();
-    wait_for_full_membership(cluster);
+    wait(cluster);
     load.advance(100);
     load.stop().assert_held(cluster, node);
     cluster.assert_equal(&[1, 2, 3]);
@@ -56,7 +65,7 @@ fn replace_under_load(cluster: &mut Cluster, node: u16, binary: Option<PathBuf>)
 /// Upgrades nodes 1 and 2, and rolls node 1 back once. `after_step` gets the steps 1 to 4.
 fn upgrade_two_nodes(cluster: &mut Cluster, after_step: impl Fn(&Cluster, u64)) {
     for (step, (node, binary)) in (1..).zip([(1, None), (1, Some(released())), (1, None), (2, None)]) {
-        replace_under_load(cluster, node, binary);
+        replace_under_load(cluster, node, binary, wait_for_full_membership);
         after_step(cluster, step);
     }
     let refusal = cli(cluster, 1, &["upgrade", "finalize"]).expect_err("node 3 runs the release");
@@ -65,7 +74,7 @@ fn upgrade_two_nodes(cluster: &mut Cluster, after_step: impl Fn(&Cluster, u64)) 
 
 /// Upgrades node 3, and finalizes under a load, which it returns.
 fn finish_upgrade(cluster: &mut Cluster) -> Load {
-    replace_under_load(cluster, 3, None);
+    replace_under_load(cluster, 3, None, wait_for_full_membership);
     let load = Load::start(cluster.client(1), 100);
     cli(cluster, 2, &["upgrade", "finalize"]).expect("all nodes are upgraded");
     load.advance(2_000);
