@@ -135,8 +135,8 @@ pub(crate) struct Shared {
     pub(crate) backups: backup_senders::BackupSenders,
     /// Every group that the engine was created with has a lower id, and no successor has.
     pub(crate) successors_from: GroupId,
-    /// Whether a leader counts its own copy only when the write-ahead log has it.
-    pub(crate) is_sync: bool,
+    /// With a write-ahead log, a leader counts its own copy only when that has it.
+    pub(crate) wal: Option<crate::storage::wal::Mode>,
     pub(crate) disk: durability::disk::DiskHealth,
     /// The groups that have drained for a handover, if the host says when they go on.
     pub(crate) drained: Option<FlatSet<GroupId>>,

@@ -66,7 +66,7 @@ use pending::{Pending, Requester};
 use router::{Effect, Failure, ReadRound, RoutingTable, Task};
 use sink::{Acceptance, Claim, Refused, Settled, Sharing, Sink};
 use versions::Versions;
-use wal::{Batch, Disk, End, Heir, Limits, Log, Mode, Recorder, Recovery, Writer};
+use wal::{Batch, Disk, End, Heir, Limits, Log, Recorder, Recovery, Ring, Writer};
 
 pub use chains::{BrokenChains, Chain};
 pub use change_scan::Changed;
@@ -267,7 +267,7 @@ impl<O: Copy> Shard<O> {
         panics
     }
 
-    /// Sends the read index queries of this turn. Returns the next batch for the write-ahead log, if one is due.
+    /// Sends the read index queries of this turn, and what has waited for the ring. Returns the next batch for the disk, if one is due.
     #[inline]
     pub fn flush(&mut self, host: &mut impl Host<O>) -> Option<Batch> {
         let host = RefCell::new(host);
@@ -275,9 +275,12 @@ impl<O: Copy> Shard<O> {
         if self.pending.router.send_queries(link_to, |link, query| host.borrow_mut().send_query(link, query)) {
             host.borrow_mut().retry_reads();
         }
-        self.risk(Intact::Nothing, |shard| {
-            shard.recorder.as_mut()?.end_turn(&mut shard.engine, &mut shard.versions, host.into_inner().now())
-        })
+        let host = host.into_inner();
+        let batch = self.risk(Intact::Nothing, |shard| {
+            Some(shard.recorder.as_mut()?.end_turn(&mut shard.engine, &mut shard.versions, host.now()))
+        })?;
+        self.pending.perform(self.engine.take_outputs(), host);
+        batch
     }
 
     /// Whether [`Shard::end_turn`] has work now.
@@ -429,9 +432,9 @@ impl<O: Copy> Shard<O> {
         self.risk(Intact::Nothing, |shard| recovery.resume(&mut shard.engine, &mut shard.versions, now, heir));
     }
 
-    /// Continues a log: [`Shard::flush`] returns batches from now on.
-    pub fn start_recording(&mut self, mode: Mode, limits: Limits, log: Log) {
-        self.recorder = Some(Recorder::start((&mut self.engine, &mut self.versions), (mode, limits), log));
+    /// Continues a log: [`Shard::flush`] returns batches from now on. Without a ring, acknowledgements wait for them.
+    pub fn start_recording(&mut self, ring: Option<Ring>, limits: Limits, log: Log) {
+        self.recorder = Some(Recorder::start((&mut self.engine, &mut self.versions), (ring, limits), log));
     }
 
     /// Takes back a batch that is on disk.

@@ -18,6 +18,8 @@ pub mod history;
 pub mod log_model;
 pub mod machine;
 #[doc(hidden)]
+pub mod mapping;
+#[doc(hidden)]
 pub mod model;
 mod parcel;
 #[doc(hidden)]

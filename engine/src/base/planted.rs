@@ -315,9 +315,30 @@ pub mod durability {
     pub const PAGE_CACHE_TRUSTED: u32 = 1102;
     /// Damage inside the log is taken for a torn tail.
     pub const DAMAGE_IS_A_TAIL: u32 = 35;
+    /// A log that its ring has completed is claimed as that of a clean stop, so the core does not wait for the old process.
+    pub const RING_CLAIMS_ALL: u32 = 1103;
+    /// A ring vouches for an older copy of its log.
+    pub const OLD_LOG_PASSES: u32 = 1104;
+    /// What does not fit the ring is acknowledged before it is synced.
+    pub const OVERFLOW_ACKNOWLEDGED: u32 = 1105;
+    /// The records of a ring are used without their checksum.
+    pub const RING_UNCHECKED: u32 = 1106;
+    /// A node with a ring takes the long read lease of one that waits for its disk, which slows a failover.
+    pub const RING_LENGTHENS_LEASE: u32 = 1107;
 
     /// All of them.
-    pub const ALL: &[u32] = &[ACK_BEFORE_SYNC, FSYNC_RETRIED, LEADER_NOT_SYNCED, PAGE_CACHE_TRUSTED, DAMAGE_IS_A_TAIL];
+    pub const ALL: &[u32] = &[
+        ACK_BEFORE_SYNC,
+        FSYNC_RETRIED,
+        LEADER_NOT_SYNCED,
+        PAGE_CACHE_TRUSTED,
+        DAMAGE_IS_A_TAIL,
+        RING_CLAIMS_ALL,
+        OLD_LOG_PASSES,
+        OVERFLOW_ACKNOWLEDGED,
+        RING_UNCHECKED,
+        RING_LENGTHENS_LEASE,
+    ];
 }
 
 /// Rules of confirmed reads that can be taken away. The simulator or a scenario detects each removal (`tests/planted.rs`).

@@ -140,7 +140,7 @@ fn shared_by(groups: &[GroupConfig], settings: Settings, me: ReplicaId) -> Share
         eviction: Default::default(),
         serials: Default::default(),
         read_through: Default::default(),
-        is_sync: false,
+        wal: None,
         drained: None,
         disk: Default::default(),
     }

@@ -118,7 +118,8 @@ impl Engine {
     #[inline]
     pub(super) fn reschedule_applying(&mut self, now: Instant) {
         let mut steps_left = self.shared.applying.begin_end_of_turn(now);
-        let Self { groups, shared, dirty, deferred: Some(deferred), may_be_stuck, needs_review, .. } = self else {
+        let Self { groups, shared, dirty, deferred: Some(deferred), may_be_stuck, needs_review, turned, .. } = self
+        else {
             return;
         };
         dirty.retain(|&position| {
@@ -127,6 +128,7 @@ impl Engine {
                 may_be_stuck[position] = false;
                 needs_review[position] = true;
                 deferred.push(now, position);
+                turned.iter_mut().for_each(|turned| turned.push(position));
             }
             !is_deferred
         });

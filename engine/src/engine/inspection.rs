@@ -89,7 +89,7 @@ impl Engine {
             links,
             pace,
             quorums: _,
-            is_sync: _,
+            wal: _,
             drained: _,
             disk: _,
             evaluations: _,

@@ -1,20 +1,35 @@
 //! The access to groups that a write-ahead log's recorder needs. Groups are identified by position.
 
 use super::Engine;
-use crate::group::output::Withheld;
+use crate::group::output::{Outputs, Withheld};
 use crate::group::{Group, Shared};
+use crate::storage::wal::Mode;
 
 impl Engine {
-    /// Starts tracking the groups that change. Followers stop deferring, as no acknowledgement is urgent any more.
-    pub(crate) fn begin_recording(&mut self) {
-        self.resume_deferred();
-        (self.deferred, self.turned) = (None, Some((0..self.groups.len()).collect()));
+    /// Starts tracking the groups that change. Followers that wait for a disk stop deferring, as no acknowledgement is urgent.
+    pub(crate) fn begin_recording(&mut self, mode: Mode) {
+        if mode == Mode::Sync {
+            self.resume_deferred();
+            self.deferred = None;
+        }
+        (self.shared.wal, self.turned) = (Some(mode), Some((0..self.groups.len()).collect()));
+    }
+
+    /// Returns the outputs that the recorder has released.
+    #[inline]
+    pub(crate) fn take_outputs(&mut self) -> Outputs<'_> {
+        Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }
 
     /// Sets whether the write-ahead log is waiting for free space.
     #[inline]
     pub fn set_disk_full(&mut self, is_full: bool) {
         self.shared.disk.set_full(is_full);
+    }
+
+    #[inline]
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.shared.disk.is_full()
     }
 
     /// Whether this CPU declines to lead because its write-ahead log lags behind those of other nodes.
@@ -43,12 +58,15 @@ impl Engine {
         (&self.groups, turned.chain(self.dirty.iter().copied()))
     }
 
-    /// Offers each withheld message to `withhold`, and sends those that it returns.
-    pub(crate) fn review_withheld(&mut self, mut withhold: impl FnMut(usize, Withheld) -> Option<Withheld>) {
+    /// Sends the withheld messages, except those that `withhold` keeps.
+    #[inline]
+    pub(crate) fn review_withheld(&mut self, mut withhold: Option<impl FnMut(usize, Withheld) -> Option<Withheld>>) {
         while let Some(message) = self.shared.outputs.take_withheld() {
-            if let Some(message) = self.position(message.group()).and_then(|position| withhold(position, message)) {
-                self.shared.outputs.release(message);
-            }
+            let due = match &mut withhold {
+                Some(withhold) => self.position(message.group()).and_then(|position| withhold(position, message)),
+                None => Some(message),
+            };
+            due.into_iter().for_each(|message| self.shared.outputs.release(message));
         }
     }
 }

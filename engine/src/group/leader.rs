@@ -98,10 +98,10 @@ pub(super) struct Leader {
 
 impl Leader {
     /// Creates the leader of a configuration that the core has decided.
-    pub(super) fn with_status(status: Status, is_sync: bool) -> Self {
+    pub(super) fn with_status(status: Status, has_wal: bool) -> Self {
         Self {
             broadcast: Broadcast::after(if let Status::Adopted { view, .. } = status { view } else { LogIndex(0) }),
-            replication: Replication::new(status, is_sync),
+            replication: Replication::new(status, has_wal),
             held_up: None,
             waiting: WaitingList::default(),
             wait_queues: LazyBox::default(),

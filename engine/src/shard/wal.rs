@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!  engine ──▶ Recorder ── batch ──▶ Writer ──▶ Disk ──▶ Recovery ──▶ engine
-//!                ▲──────── synced ────┘
+//!              │ ▲──────── synced ────┘         ▲
+//!              └──▶ Ring ───── after a crash ───┘
 //! ```
 //!
 //! A batch holds all that has changed since the last one, so the disk always has a state that the process once had. Checkpoints are
@@ -16,6 +17,8 @@ mod recorder;
 mod recovery;
 pub mod salvage;
 
-pub use crate::storage::wal::{BLOCK_BYTES, Batch, Disk, End, FORMAT, Heir, Mode, Tail, WalError, Writer};
+pub use crate::storage::wal::{
+    BLOCK_BYTES, Batch, Disk, End, FORMAT, Heir, Mapping, Mode, Ring, Tail, WalError, Writer,
+};
 pub use recorder::{Incomplete, Limits, Recorder};
-pub use recovery::{Log, Recovery};
+pub use recovery::{Log, Recovery, drain_ring};

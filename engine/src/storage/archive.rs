@@ -221,7 +221,7 @@ pub fn read(
     let ArchiveError::Unreadable { segment, offset, .. } = error else { return Err(error) };
     // A batch that is valid now was being written, so it is later than this call.
     let mut again = End { file: segment, batch: [0; 2] };
-    drop(read_batches_from(disk, &mut again, |records| visit_batch(records, &mut |_, _, _| Ok(()))));
+    drop(read_batches_from(disk, &mut again, |_, records| visit_batch(records, &mut |_, _, _| Ok(()))));
     let was_written = (again.file, again.offset()) > (segment, offset) && !is_malformed(&error);
     if was_written { Ok(()) } else { Err(error) }
 }
@@ -246,7 +246,7 @@ type Visit<'a, R> = dyn FnMut(&[u8], u64, &Fields<'_>) -> R + 'a;
 /// Reads from the start of a segment, and returns where it has stopped.
 fn scan(disk: &mut impl Disk, file: u64, visit: &mut Visit<'_, ControlFlow<()>>) -> Result<End, ArchiveError> {
     let (mut at, mut last, mut has_stopped) = (End { file, batch: [0; 2] }, None, false);
-    let result = read_batches_from(disk, &mut at, |records| {
+    let result = read_batches_from(disk, &mut at, |_, records| {
         visit_batch(records, &mut |key, id, fields| {
             let follows = last.replace(id).is_none_or(|last: u64| last.checked_add(1) == Some(id));
             has_stopped = follows && visit(key, id, fields).is_break();

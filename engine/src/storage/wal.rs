@@ -5,23 +5,25 @@ mod batch;
 pub(crate) mod files;
 pub(crate) mod record;
 pub(crate) mod replay;
+pub(crate) mod ring;
 pub(crate) mod tail;
 
 use std::io;
 
 pub use batch::{BLOCK_BYTES, Batch};
 pub use files::{Disk, End, Writer};
+pub use ring::{Mapping, Ring};
 pub use tail::Tail;
 
 /// The format that this release writes.
 pub const FORMAT: u16 = 1;
 
-/// When a log is written.
+/// Where a change is before it is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Soon after a change.
+    /// In the [`Ring`]. The files follow soon.
     Async,
-    /// Before the change is acknowledged.
+    /// In the files, and synced.
     Sync,
 }
 

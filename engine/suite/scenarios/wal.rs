@@ -2,8 +2,9 @@
 
 use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::testing::disk::MemoryDisk;
+use quorate_engine::testing::mapping::MemoryMapping;
 use quorate_engine::versions::Versions;
-use quorate_engine::wal::{Limits, Log, Mode, Recorder, Writer};
+use quorate_engine::wal::{Limits, Log, Mode, Recorder, Ring, Writer};
 
 use crate::support::A;
 
@@ -18,7 +19,8 @@ pub(crate) struct Wal {
 impl Wal {
     pub(crate) fn start(cluster: &mut Cluster, mode: Mode, limits: Limits) -> Self {
         let (mut disk, mut versions) = (MemoryDisk::default(), Versions::new(""));
-        let recorder = Recorder::start((cluster.engine_mut(A), &mut versions), (mode, limits), Log::default());
+        let ring = (mode == Mode::Async).then(|| Ring::new(Box::new(MemoryMapping::new(1 << 20))));
+        let recorder = Recorder::start((cluster.engine_mut(A), &mut versions), (ring, limits), Log::default());
         Self { recorder, versions, writer: Writer::create(&mut disk).expect("an empty disk"), disk }
     }
 

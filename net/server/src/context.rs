@@ -29,6 +29,7 @@ mod newest;
 pub(crate) mod pubsub;
 mod quorums;
 pub(crate) mod resolver;
+pub(crate) mod rings;
 pub(crate) mod saturation;
 pub(crate) mod sink_queue;
 pub(crate) mod slow_log;
@@ -74,6 +75,7 @@ use failure::Termination;
 use key_counters::KeyCounters;
 use latency::Histogram;
 use pubsub::Channels;
+use rings::Rings;
 use sink_queue::SinkQueue;
 use slow_log::SlowLog;
 use stop::Stop;
@@ -158,6 +160,8 @@ pub(crate) struct Shared {
     pub upgrade: UpgradeView,
     /// Set before the CPUs learn the incarnation.
     pub wal: std::sync::OnceLock<Verdict>,
+    /// Set before the control thread starts, if the write-ahead logs have rings.
+    pub(crate) rings: std::sync::OnceLock<Rings>,
     pub saturation: saturation::Saturation,
     pub network: network::NetworkView,
     pub cluster_time: cluster_time::ClusterTime,
@@ -218,6 +222,7 @@ impl Shared {
             io: std::sync::OnceLock::new(),
             upgrade: UpgradeView::new(),
             wal: std::sync::OnceLock::new(),
+            rings: std::sync::OnceLock::new(),
             exchange: Exchange::new(bells),
             saturation: saturation::Saturation::new(facts),
             network: network::NetworkView::default(),

@@ -158,6 +158,11 @@ pub enum StartError {
     /// The data in `node.data_dir` cannot be used.
     #[error(transparent)]
     Load(#[from] LoadError),
+    /// `node.ring_dir` cannot be used.
+    #[error(
+        "cannot create the ring of the write-ahead log in node.ring_dir: {0}; name a writable directory on a tmpfs with room"
+    )]
+    Ring(std::io::Error),
     /// A file of `[tls]` cannot be used.
     #[error("cannot set up [tls]: {0}")]
     Tls(#[from] TlsError),
@@ -315,6 +320,9 @@ impl Node {
             http.as_ref().map(|http| listen_exclusively(&binder, http.address, "listen.http")).transpose()?;
         huge_pages::disable();
         let saved = self.load(birth)?;
+        if let Some(rings) = self.dir.create_rings(&self.facts).map_err(StartError::Ring)? {
+            let _ = self.shared.rings.set(rings);
+        }
         // Before the control thread, which uses up the saved data, and before any client gets an answer.
         on_loaded(self);
         let founds_alone = birth == Birth::Create && self.facts.settings.peers().is_empty() && saved.is_none();

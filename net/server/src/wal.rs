@@ -1,13 +1,15 @@
 //! The node's side of the [write-ahead logs](quorate_engine::wal): their directory, their files and the threads that write them.
 //!
 //! ```text
-//!  start:  find the manifest ─▶ CPUs read their logs ─▶ the core decides ─▶ manifest updated ─▶ CPUs resume and talk to peers
+//!  start:  find the manifest ─▶ drain the rings ─▶ CPUs read their logs ─▶ the core decides ─▶ manifest updated ─▶ CPUs resume and talk to peers
 //!  stop:   CPUs fall silent ─▶ they finish their logs, or write them in memory mode ─▶ manifest updated
 //! ```
 
 pub mod dir;
 pub mod disk;
 pub mod manifest;
+mod mapping;
+pub(crate) mod rings;
 pub(crate) mod thread;
 
 use crate::context::facts::Facts;

@@ -125,6 +125,7 @@ impl Marks {
 }
 
 impl Group {
+    #[inline]
     pub(crate) fn marks(&self) -> Marks {
         let renewals = match &self.role {
             Role::Leader(_) => self.replica.state.renewals().last(),
@@ -245,13 +246,14 @@ impl Group {
         self.replica.state.edit_module(on_step);
     }
 
-    /// The disk holds the group as it was at `marks`. A leader counts its own copy from now on.
-    pub(crate) fn on_synced(&mut self, shared: &mut Shared, now: Instant, marks: Marks) {
+    /// The ring or the disk holds the group as it was at `marks`. A leader counts its own copy from now on. Returns whether the
+    /// group needs a turn.
+    #[inline]
+    pub(crate) fn on_synced(&mut self, shared: &mut Shared, now: Instant, marks: Marks) -> bool {
         let (terms, _, has_led) = marks.terms;
         let is_same_leader = has_led && terms.begun == self.begun;
-        if let Some(mut leading) = self.leading().filter(|_| is_same_leader) {
-            leading.on_synced(shared, now, Synced { last: marks.last, renewals: marks.renewals });
-        }
+        let synced = Synced { last: marks.last, renewals: marks.renewals };
+        is_same_leader && self.leading().is_some_and(|mut leading| leading.on_synced(shared, now, synced))
     }
 
     /// Makes a new group the saved one.

@@ -107,12 +107,17 @@ impl Leading<'_> {
         self.leader.replication.end_response(&shared.settings, self.replica, now, &response);
     }
 
-    pub(in crate::group) fn on_synced(&mut self, shared: &mut Shared, now: Instant, synced: Synced) {
-        self.leader.replication.record_synced(synced);
+    /// Counts its own copy as far as the write-ahead log has it. Returns whether anything may have waited for that.
+    #[inline]
+    pub(in crate::group) fn on_synced(&mut self, shared: &mut Shared, now: Instant, synced: Synced) -> bool {
+        if !self.leader.replication.record_synced(synced, self.config, self.replica) && self.leader.quorums.len() == 0 {
+            return false;
+        }
         self.advance_commit(shared, now);
         if self.leader.replication.awaits_activation() {
             self.replicator().ask_core(shared, now);
         }
+        true
     }
 
     /// Commits what W replicas hold, applies it and answers its waiters. What the turn has no time for is left to the job.
@@ -215,7 +220,7 @@ impl Network for Shared {
 
     #[inline(always)]
     fn is_sync(&self) -> bool {
-        self.is_sync
+        self.wal == Some(crate::storage::wal::Mode::Sync)
     }
 
     #[inline(always)]

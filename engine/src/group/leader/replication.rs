@@ -96,7 +96,7 @@ pub(in crate::group) struct Replication {
     renew_from: Instant,
 }
 
-/// The last entry and the last renewal that a leader would still have after a power cut.
+/// The last entry and the last renewal that a leader's write-ahead log has, in its ring or synced.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(in crate::group) struct Synced {
     pub(in crate::group) last: LogIndex,
@@ -104,10 +104,10 @@ pub(in crate::group) struct Synced {
 }
 
 impl Synced {
-    /// Unless the node waits for its disk, memory is enough.
-    pub(in crate::group) fn initial(is_sync: bool) -> Option<Self> {
+    /// Without a write-ahead log, memory is enough.
+    pub(in crate::group) fn initial(has_wal: bool) -> Option<Self> {
         let all = Self { last: LogIndex(u64::MAX), renewals: u64::MAX };
-        (!is_sync || planted::is(planted::durability::LEADER_NOT_SYNCED)).then_some(all)
+        (!has_wal || planted::is(planted::durability::LEADER_NOT_SYNCED)).then_some(all)
     }
 }
 
@@ -123,7 +123,7 @@ pub(in crate::group) enum Status {
 }
 
 impl Replication {
-    pub(super) fn new(status: Status, is_sync: bool) -> Self {
+    pub(super) fn new(status: Status, has_wal: bool) -> Self {
         Self {
             peers: Vec::new(),
             status,
@@ -131,7 +131,7 @@ impl Replication {
             waits_since: None,
             quorum_check: QuorumCheck::Passed,
             own_fault: None,
-            synced: Synced::initial(is_sync),
+            synced: Synced::initial(has_wal),
             is_closing: false,
             is_refused: false,
             wants_lease: false,

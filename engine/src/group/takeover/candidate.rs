@@ -406,7 +406,7 @@ impl Group {
             self.replica.restamp(&mut shared.pool, config.epoch);
         }
         let view = self.replica.log.last().next();
-        let mut leader = Leader::with_status(Status::Adopted { view, wait_until, awaited }, shared.is_sync);
+        let mut leader = Leader::with_status(Status::Adopted { view, wait_until, awaited }, shared.wal.is_some());
         let time = self.replica.log.entry(&shared.pool, view.previous()).map_or(self.replica.time, |tail| tail.time());
         // Planted bug 26: the clock of the group jumps.
         let time = if planted::is(planted::common::CLOCK_JUMPS_AT_TAKEOVER) { time.after(200_000_000) } else { time };

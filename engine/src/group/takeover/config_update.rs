@@ -116,7 +116,7 @@ impl Group {
             return Ok(());
         }
         let base = self.replica.log.last();
-        let mut leader = Leader::with_status(Status::Serving { view: base.next() }, shared.is_sync);
+        let mut leader = Leader::with_status(Status::Serving { view: base.next() }, shared.wal.is_some());
         leader.clock.start(now, self.replica.time);
         leader.coherence = Coherence::from(base);
         leader.replication.inherit_renewals(self.replica.state.renewals_mut().lead());

@@ -1,7 +1,7 @@
 //! The part of the [write-ahead log](crate::shard::wal) that is in no group's log: pending writes, and the counters that keep dots unique.
 //!
-//! Each change takes an arrival number. If the node waits for its disk, no output leaves and no write is appended before all earlier
-//! changes are synced: a dot that others have seen must not be given again after a crash.
+//! Each change takes an arrival number. No output leaves and no write is appended before all earlier changes are in the ring
+//! or synced: a dot that others have seen must not be given again after a crash.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -36,7 +36,6 @@ enum Change<W> {
 /// The changes that are not synced yet.
 #[derive(Debug, Default)]
 pub(super) struct Journal {
-    is_sync: bool,
     records: Vec<u8>,
     /// The streams whose writes wait for the disk before they are appended, by arrival.
     waiting: VecDeque<(u64, StreamId)>,
@@ -67,7 +66,7 @@ impl Change<&Write> {
 impl Node {
     /// Returns the last arrival that may be seen outside this node.
     pub(super) fn visible_through(&self) -> u64 {
-        self.journal.as_ref().filter(|journal| journal.is_sync).map_or(u64::MAX, |journal| journal.synced)
+        self.journal.as_ref().map_or(u64::MAX, |journal| journal.synced)
     }
 
     pub(super) fn record_incarnation(&mut self, replica: ReplicaId) {
@@ -85,7 +84,7 @@ impl Group {
             let span = self.pending.stream(id).and_then(super::stream::Stream::span);
             Change::Write { id, first: span.map_or(write.n, |(first, _)| first), write: &write }
                 .encode(&mut journal.records);
-            journal.waiting.extend(journal.is_sync.then_some((node.stats.arrivals + 1, id)));
+            journal.waiting.push_back((node.stats.arrivals + 1, id));
         }
         self.pending.add(&mut node.stats, store, now, id, write);
         self.unlogged.push(id);
@@ -93,9 +92,9 @@ impl Group {
 }
 
 impl Versions {
-    pub(crate) fn begin_recording(&mut self, is_sync: bool) {
+    pub(crate) fn begin_recording(&mut self) {
         let synced = self.node.stats.arrivals;
-        self.node.journal = Some(Journal { is_sync, in_flight: synced, synced, ..Journal::default() });
+        self.node.journal = Some(Journal { in_flight: synced, synced, ..Journal::default() });
     }
 
     pub(crate) fn has_unrecorded(&self) -> bool {

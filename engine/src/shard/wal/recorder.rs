@@ -2,9 +2,10 @@
 //!
 //! # Invariants
 //! D1. One batch is in flight at a time, and it has all changes of the groups that it is about.
-//! D2. In [`Mode::Sync`], a message that says what a replica holds or has promised leaves only when a later state of that replica
-//! is synced. To its receiver that is a delay in the network. A leader counts only what it has synced itself.
+//! D2. A message that says what a replica holds or has promised leaves only when a later state of that replica is in the
+//! [`Ring`] or synced. To its receiver that is a delay in the network. A leader counts only what it has there itself.
 //! D3. An entry leaves memory only when it is in a batch. So a slow disk fills the log, which refuses writes.
+//! D4. The ring gets a batch in parts, each of which ends like a batch. If it is full or the disk lags, D2 waits for the disk.
 //!
 //! # Bounds
 //! A file is replaced when it exceeds [`Limits::file_bytes`] and twice the state. Its checkpoint is a background job. The further
@@ -21,12 +22,13 @@ use std::io;
 use self::backlog::EntryBacklog;
 use self::lag::LagMeter;
 use self::track::{Change, Track};
-use super::{Batch, Disk, End, Log, Mode, Writer};
+use super::{Batch, Disk, End, Log, Mode, Ring, Writer};
 use crate::base::planted::{self, durability};
 use crate::base::scheduler::{Backlog, Job};
 use crate::base::time::{Instant, earlier};
 use crate::engine::Engine;
 use crate::group::Group;
+use crate::group::output::Withheld;
 use crate::machine::custom::Instances;
 use crate::shard::versions::Versions;
 use crate::storage::wal::record::Head;
@@ -40,12 +42,14 @@ const SLICES_PER_BATCH: usize = 8;
 const DEBT_SLICES_MAX: usize = 32;
 /// Whatever the budget, a chunk makes up for this fraction of the lag. So large entries cannot outrun a state of small keys.
 const DEBT_DIVISOR: usize = 256;
+/// A batch that is in flight for so long closes the ring. That bounds what a power cut can take from a slow disk.
+const FLIGHT_MAX: Duration = Duration::from_secs(1);
 const SPARE_BYTES_MAX: usize = 4 << 20;
 
 /// How a log is written.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The time between two batches in [`Mode::Async`].
+    /// The time between two batches that no acknowledgement waits for.
     pub interval: Duration,
     /// A file is not replaced before it has grown by so many bytes.
     pub file_bytes: u64,
@@ -78,12 +82,17 @@ impl Incomplete {
 /// Collects an engine's changes into write-ahead log batches. Groups are identified by position.
 #[derive(Debug)]
 pub struct Recorder {
-    mode: Mode,
+    ring: Option<Ring>,
     limits: Limits,
     tracks: Vec<Track>,
-    /// The groups that have changed since they were last complete in a batch, and whether that is reason for a batch.
+    /// The groups that have changed since they were last complete in a batch.
     changed: FlatSet<usize>,
+    /// Those with a change that others wait for, and whether that can be recorded now.
+    awaited: Vec<usize>,
     is_urgent: bool,
+    /// Those whose change is recorded, and is neither in the ring nor synced.
+    sealed: Vec<usize>,
+    intake: Intake,
     is_listing_stale: bool,
     checkpoints: Checkpoints,
     next: Batch,
@@ -96,6 +105,19 @@ pub struct Recorder {
     log_bytes_max: usize,
     /// How much of the last file counts toward its replacement.
     file_bytes: u64,
+    /// Where the log ends after the last batch that was sealed.
+    end: End,
+}
+
+/// How the ring takes changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Intake {
+    /// Those of each turn.
+    Open,
+    /// None for now, so entries pile up.
+    Closed,
+    /// Those that have piled up are copied in slices.
+    CatchingUp,
 }
 
 #[derive(Debug, Default)]
@@ -131,45 +153,44 @@ impl Checkpoints {
 #[derive(Debug)]
 enum Flight {
     /// With the last batch, for its memory, and whether it had records.
-    Idle {
-        since: Instant,
-        spare: Batch,
-        had_records: bool,
-    },
+    Idle { since: Instant, spare: Batch, had_records: bool },
     Writing {
         since: Instant,
-        groups: Vec<usize>,
+        /// Whether acknowledgements wait for it, because the ring lacks some of it.
+        is_awaited: bool,
         had_records: bool,
     },
 }
 
 impl Recorder {
-    /// Continues a log, for an engine that is new or has just resumed from that log.
+    /// Continues a log, for an engine that is new or has just resumed from that log. Without a ring, it is [`Mode::Sync`].
     #[must_use]
     pub fn start(
         (engine, versions): (&mut Engine, &mut Versions),
-        (mode, limits): (Mode, Limits),
+        (ring, limits): (Option<Ring>, Limits),
         Log { end, has_groups, is_checkpointing, .. }: Log,
     ) -> Self {
         for position in 0..engine.groups().len() {
             let (group, _) = engine.group_mut(position);
             group.set_recorded(has_groups && !group.is_retired());
         }
-        let is_sync = mode == Mode::Sync && !planted::is(durability::ACK_BEFORE_SYNC);
-        engine.shared_mut().outputs.set_withholding(is_sync);
-        engine.shared_mut().is_sync = mode == Mode::Sync;
-        engine.begin_recording();
-        versions.begin_recording(is_sync);
+        engine.shared_mut().outputs.set_withholding(!planted::is(durability::ACK_BEFORE_SYNC));
+        let has_short_lease = ring.is_some() && !planted::is(durability::RING_LENGTHENS_LEASE);
+        engine.begin_recording(if has_short_lease { Mode::Async } else { Mode::Sync });
+        versions.begin_recording();
         let mut next = Batch::default();
         next.push(&Head::Start, |_| ());
         versions.record_all(engine, &mut next);
         let due = (0..engine.groups().len()).filter(|_| is_checkpointing).collect();
         Self {
-            mode,
+            ring,
             limits,
             tracks: engine.groups().iter().map(Track::new).collect(),
             changed: FlatSet::new(),
+            awaited: Vec::new(),
             is_urgent: false,
+            sealed: Vec::new(),
+            intake: Intake::Open,
             is_listing_stale: true,
             checkpoints: Checkpoints { due, replace_file: is_checkpointing, ..Checkpoints::default() },
             next,
@@ -179,6 +200,7 @@ impl Recorder {
             probe_at: None,
             log_bytes_max: SLICES_PER_BATCH * limits.slice_bytes,
             file_bytes: end.offset(),
+            end,
         }
     }
 
@@ -188,7 +210,7 @@ impl Recorder {
     /// Those of the disk, or [`Incomplete`].
     pub fn save(engine: &mut Engine, versions: &mut Versions, now: Instant, disk: &mut impl Disk) -> io::Result<End> {
         let mut writer = Writer::create(disk)?;
-        let recorder = Self::start((engine, versions), (Mode::Async, Limits::default()), Log::default());
+        let recorder = Self::start((engine, versions), (None, Limits::default()), Log::default());
         recorder.close(engine, versions, now, (&mut writer, disk))
     }
 
@@ -201,11 +223,20 @@ impl Recorder {
         if self.has_slice() {
             self.continue_checkpoints(engine, now);
         }
+        if self.is_urgent || !versions.is_synced() {
+            self.publish(engine, versions, now);
+        }
+        let has_waiting = !(self.awaited.is_empty() && self.sealed.is_empty());
+        engine.review_withheld(has_waiting.then_some(|at: usize, message: Withheld| self.tracks[at].withhold(message)));
         match self.flight {
             Flight::Idle { .. } => {
                 let is_due = self.batch_at(versions).is_some_and(|at| at <= now);
                 let is_ready = is_due && self.backlog.advance(engine, &self.tracks, &self.changed, &mut self.next);
-                is_ready.then(|| self.seal(engine, versions, now))
+                let batch = is_ready.then(|| self.seal(engine, versions, now))?;
+                if matches!(self.flight, Flight::Writing { is_awaited: false, .. }) {
+                    self.release(engine, versions, now);
+                }
+                Some(batch)
             }
             Flight::Writing { since, .. } => {
                 let shared = engine.shared_mut();
@@ -224,33 +255,36 @@ impl Recorder {
     ///
     /// # Panics
     /// If there is none.
-    pub fn on_synced(&mut self, engine: &mut Engine, versions: &mut Versions, now: Instant, mut batch: Batch) {
-        let Flight::Writing { since, groups, had_records } = &mut self.flight else {
-            panic!("D1: no batch is in flight")
-        };
-        for position in groups.drain(..) {
-            let track = &mut self.tracks[position];
-            if self.mode == Mode::Sync && track.id() == engine.groups()[position].id() {
-                engine.guard_routine(position, |group, shared| track.on_synced(group, shared, now));
-                engine.mark_dirty(position);
-            }
+    pub fn on_synced(&mut self, engine: &mut Engine, versions: &mut Versions, now: Instant, batch: Batch) {
+        if matches!(self.flight, Flight::Writing { is_awaited: true, .. }) {
+            self.release(engine, versions, now);
+        } else if self.intake == Intake::Open {
+            // The disk has held up nothing.
+            self.lag = LagMeter::default();
         }
+        self.land(engine, now, batch);
+    }
+
+    /// Ends the flight of a batch.
+    fn land(&mut self, engine: &mut Engine, now: Instant, mut batch: Batch) {
+        let Flight::Writing { since, had_records, .. } = self.flight else { panic!("D1: no batch is in flight") };
+        self.ring.iter_mut().for_each(Ring::on_synced);
         // Otherwise the end of a checkpoint may be in the next batch.
         if self.checkpoints.bytes == 0 {
             for position in self.checkpoints.unsynced.drain(..) {
                 engine.group_mut(position).0.report_checkpoint(Instances::on_checkpoint_durable);
             }
         }
-        versions.on_synced(engine);
-        engine.shared_mut().disk.record_sync(now, now.since(*since));
+        engine.shared_mut().disk.record_sync(now, now.since(since));
         batch.clear(SPARE_BYTES_MAX);
-        self.flight = Flight::Idle { since: *since, spare: batch, had_records: *had_records };
+        self.flight = Flight::Idle { since, spare: batch, had_records };
     }
 
     /// Returns when [`Recorder::end_turn`] must be called if nothing else happens.
     #[must_use]
     pub fn wake_at(&self, versions: &Versions) -> Option<Instant> {
-        if self.has_slice() { Some(Instant(0)) } else { earlier(self.batch_at(versions), self.lag.wake_at()) }
+        let has_work = self.has_slice() || self.intake == Intake::CatchingUp;
+        if has_work { Some(Instant(0)) } else { earlier(self.batch_at(versions), self.lag.wake_at()) }
     }
 
     /// Writes the rest of an engine that will send nothing any more. No batch may be in flight.
@@ -264,7 +298,7 @@ impl Recorder {
         now: Instant,
         (writer, disk): (&mut Writer, &mut impl Disk),
     ) -> io::Result<End> {
-        (self.mode, self.limits.slice_bytes, self.limits.file_bytes) = (Mode::Async, 1 << 20, u64::MAX);
+        (self.limits.slice_bytes, self.limits.file_bytes) = (1 << 20, u64::MAX);
         self.log_bytes_max = usize::MAX;
         self.review(engine, now);
         // The next program may lack a version that is not active.
@@ -281,7 +315,7 @@ impl Recorder {
             }
             let mut batch = self.seal(engine, versions, now);
             writer.append(disk, &mut batch)?;
-            self.on_synced(engine, versions, now, batch);
+            self.land(engine, now, batch);
             if !is_missing(&self) {
                 break;
             }
@@ -310,27 +344,114 @@ impl Recorder {
         is_wanted
     }
 
-    fn review(&mut self, engine: &mut Engine, now: Instant) {
-        let (groups, changed) = engine.take_changed();
-        changed.chain(self.tracks.len()..groups.len()).for_each(|position| self.review_group(groups, position, now));
-        engine.review_withheld(|position, message| self.tracks[position].withhold(message));
+    /// Whether the ring would take the changes of this turn, if they fit.
+    fn is_ring_open(&self, engine: &Engine, now: Instant) -> bool {
+        let is_disk_near = match self.flight {
+            Flight::Idle { .. } => true,
+            Flight::Writing { since, is_awaited, .. } => {
+                !is_awaited && now.since(since) < FLIGHT_MAX && !engine.is_disk_full()
+            }
+        };
+        is_disk_near && self.ring.as_ref().is_some_and(|ring| self.next.records().len() < ring.capacity())
     }
 
-    fn review_group(&mut self, groups: &[Group], position: usize, now: Instant) {
+    /// Puts the changes that others wait for into the ring, if it takes them, and lets those go on.
+    #[inline]
+    fn publish(&mut self, engine: &mut Engine, versions: &mut Versions, now: Instant) {
+        if !self.is_ring_open(engine, now) {
+            self.intake = Intake::Closed;
+        } else if self.intake != Intake::Open
+            && !self.backlog.advance(engine, &self.tracks, &self.changed, &mut self.next)
+        {
+            self.intake = Intake::CatchingUp;
+        } else {
+            self.collect(engine, versions, now);
+            if self.try_publish() {
+                self.release(engine, versions, now);
+            }
+        }
+    }
+
+    /// Records the changes that others wait for. Afterwards the batch has a state that the process once had.
+    #[inline]
+    fn collect(&mut self, engine: &mut Engine, versions: &mut Versions, now: Instant) {
+        if self.is_listing_stale {
+            self.try_list(engine);
+        }
+        self.awaited.retain(|&position| {
+            let (track, (group, shared)) = (&mut self.tracks[position], engine.group_mut(position));
+            track.record(group, shared, now, &mut self.next);
+            if track.is_complete() {
+                track.seal();
+                self.sealed.push(position);
+            }
+            track.awaits_batch()
+        });
+        if versions.has_unrecorded() {
+            // Their records leave out the writes that are committed.
+            self.record_commits(engine, now);
+        }
+        versions.record(&mut self.next);
+        (self.is_urgent, self.intake) = (false, Intake::Open);
+    }
+
+    /// Records the groups that have only advanced their commit index, for which nothing waits.
+    fn record_commits(&mut self, engine: &mut Engine, now: Instant) {
+        self.changed.retain(|&position| {
+            let (track, (group, shared)) = (&mut self.tracks[position], engine.group_mut(position));
+            track.record(group, shared, now, &mut self.next);
+            !track.is_complete()
+        });
+    }
+
+    #[inline]
+    fn try_publish(&mut self) -> bool {
+        let is_forgotten = |ring: &Ring| planted::is(durability::OVERFLOW_ACKNOWLEDGED) && ring.capacity() > 0;
+        self.ring.as_mut().is_some_and(|ring| ring.try_publish(self.next.records()) || is_forgotten(ring))
+    }
+
+    /// Sends what has waited for the changes that are recorded, which are in the ring or synced now.
+    #[inline]
+    fn release(&mut self, engine: &mut Engine, versions: &mut Versions, now: Instant) {
+        for position in self.sealed.drain(..) {
+            let track = &mut self.tracks[position];
+            if track.id() == engine.groups()[position].id()
+                && engine.guard_routine(position, |group, shared| track.release(group, shared, now)) != Some(false)
+            {
+                engine.mark_dirty(position);
+            }
+        }
+        versions.on_synced(engine);
+    }
+
+    fn review(&mut self, engine: &mut Engine, now: Instant) {
+        // An entry that the ring takes says nothing about the disk.
+        let sampled_at = (!self.is_ring_open(engine, now)).then_some(now);
+        let (groups, changed) = engine.take_changed();
+        let new = self.tracks.len()..groups.len();
+        self.tracks.extend(groups[new.clone()].iter().map(Track::new));
+        changed.chain(new).for_each(|position| self.review_group(groups, position, sampled_at));
+    }
+
+    #[inline]
+    fn review_group(&mut self, groups: &[Group], position: usize, sampled_at: Option<Instant>) {
         let group = &groups[position];
-        self.tracks.extend(groups.iter().skip(self.tracks.len()).map(Track::new));
         let track = &mut self.tracks[position];
         if track.id() != group.id() {
             *track = Track::new(group);
         }
         if group.is_retired() {
             self.changed.remove(&position);
+            self.awaited.retain(|awaited| *awaited != position);
             return self.checkpoints.due.retain(|due| *due != position);
         }
-        if !track.awaits_batch() && track.is_complete() && group.has_unrecorded_entries() {
+        let was_awaited = track.awaits_batch();
+        if let Some(now) = sampled_at.filter(|_| !was_awaited && track.is_complete() && group.has_unrecorded_entries())
+        {
             self.lag.offer(now, position, group);
         }
         let change = track.review(group);
+        self.awaited.extend((!was_awaited && track.awaits_batch()).then_some(position));
         if change == Change::Replaced && self.checkpoints.due.front() != Some(&position) {
             self.checkpoints.due.retain(|due| *due != position);
             // Behind a new replica that is being recorded already, and before those that only replace a file.
@@ -388,6 +509,7 @@ impl Recorder {
         let before = self.next.records().len();
         if track.continue_checkpoint((group, shared), (now, wanted_bytes, self.log_bytes_max), &mut self.next) {
             checkpoints.due.remove(rank);
+            self.is_urgent |= track.awaits_batch();
             if !checkpoints.unsynced.contains(&position) {
                 checkpoints.unsynced.push(position);
             }
@@ -406,33 +528,30 @@ impl Recorder {
             return earlier(had_records.then(|| since.saturating_add(IDLE_AFTER)), self.probe_at);
         }
         let is_full = self.checkpoints.bytes >= SLICES_PER_BATCH * self.limits.slice_bytes;
-        Some(if self.mode == Mode::Sync || is_full { since } else { since.saturating_add(self.limits.interval) })
+        // The next batch must fit the ring while this one is written.
+        let has_room = self.ring.as_ref().is_some_and(|ring| self.next.records().len() < ring.capacity() / 4);
+        Some(if is_full || !has_room { since } else { since.saturating_add(self.limits.interval) })
     }
 
     fn seal(&mut self, engine: &mut Engine, versions: &mut Versions, now: Instant) -> Batch {
-        if self.is_listing_stale {
-            self.try_list(engine);
-        }
-        let mut waiting = Vec::new();
-        self.changed.retain(|&position| {
-            let (track, (group, shared)) = (&mut self.tracks[position], engine.group_mut(position));
-            track.record(group, shared, now, &mut self.next);
-            waiting.extend((track.is_complete() && track.seal(group)).then_some(position));
-            !track.is_complete()
-        });
-        versions.record(&mut self.next);
+        self.collect(engine, versions, now);
+        self.record_commits(engine, now);
+        let is_awaited = !self.try_publish();
         let checkpoints = &mut self.checkpoints;
         let (len, is_done) = (self.next.records().len(), checkpoints.due.is_empty());
         checkpoints.entry_bytes = len - core::mem::take(&mut checkpoints.bytes);
         let debt = checkpoints.debt + checkpoints.entry_bytes;
         checkpoints.debt = if is_done || checkpoints.are_blocked { 0 } else { debt };
         self.next.ends_checkpoint = is_done && core::mem::take(&mut checkpoints.replace_file);
-        self.is_urgent = false;
-        let flight = Flight::Writing { since: now, groups: waiting, had_records: len > 0 };
+        let flight = Flight::Writing { since: now, is_awaited, had_records: len > 0 };
         let Flight::Idle { spare, .. } = core::mem::replace(&mut self.flight, flight) else {
             panic!("D1: a batch is in flight")
         };
         let batch = core::mem::replace(&mut self.next, spare);
+        self.end = self.end.after(&batch);
+        if let Some(ring) = self.ring.as_mut().filter(|_| len > 0) {
+            ring.on_sealed(self.end);
+        }
         self.file_bytes += batch.padded_len();
         let allowance = 2 * engine.shared_mut().used_bytes as u64;
         if batch.ends_checkpoint {

@@ -8,10 +8,12 @@ mod survey;
 use std::collections::BTreeMap;
 
 use self::survey::Survey;
-use super::{Heir, Tail, WalError};
+use super::{Heir, Mapping, Tail, WalError};
 use crate::base::ids::GroupId;
+use crate::base::planted::{self, durability};
 use crate::base::time::Instant;
 use crate::config::Settings;
+use crate::control::state::Saved;
 use crate::engine::Engine;
 use crate::group::{Description, SavedGroup};
 use crate::machine::leases::renewals::{self, Renewals};
@@ -21,6 +23,7 @@ use crate::storage::replica::Replica;
 use crate::storage::wal::files::{Disk, End, WRONG_CHECKSUM, read_batches};
 use crate::storage::wal::record::{Head, visit_records};
 use crate::storage::wal::replay::Replayed;
+use crate::storage::wal::ring;
 use crate::util::flat::FlatMap;
 
 /// The groups of one CPU, read and verified.
@@ -159,6 +162,20 @@ impl Recovery {
         engine.resume_groups(now, self.staged, heir);
         versions.resume_saved(engine, now, self.versions, heir);
     }
+}
+
+/// Completes a log from the ring of the process that has died while writing it. Returns what the log holds afterwards.
+///
+/// That is never [`Saved::All`]: a ring does not prove that its process has ended, so the core must wait until that is silent.
+///
+/// # Errors
+/// See [`WalError`].
+pub fn drain_ring(mapping: &mut dyn Mapping, disk: &mut impl Disk) -> Result<Saved, WalError> {
+    Ok(match ring::drain(mapping, disk)? {
+        true if planted::is(durability::RING_CLAIMS_ALL) => Saved::All,
+        true => Saved::Acknowledged,
+        false => Saved::Part,
+    })
 }
 
 impl<F: Fn(GroupId) -> bool> Reading<'_, F> {

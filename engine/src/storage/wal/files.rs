@@ -65,6 +65,13 @@ impl End {
     pub fn offset(self) -> u64 {
         self.batch[1]
     }
+
+    /// Returns where the log ends once a [`Writer`] has appended `batch`.
+    pub(crate) fn after(self, batch: &Batch) -> Self {
+        let Self { file, batch: [_, start] } =
+            if batch.begins_file { Self { file: self.file + 1, ..Self::EMPTY } } else { self };
+        Self { file, batch: [start, start + batch.padded_len()] }
+    }
 }
 
 /// Appends to a log. Each call blocks until its work is durable.
@@ -183,17 +190,31 @@ fn grown_len(disk: &impl Disk, end: u64) -> u64 {
 /// what follows it.
 pub(crate) fn read_batches(
     disk: &mut impl Disk,
-    visit: impl FnMut(&[u8]) -> Result<(), WalError>,
+    mut visit: impl FnMut(&[u8]) -> Result<(), WalError>,
 ) -> Result<(End, bool, Tail), WalError> {
-    let file = disk.files()?.into_iter().min().unwrap_or(0);
-    read_batches_from(disk, &mut End { file, batch: [0; 2] }, visit)
+    let mut start = start_of(disk)?;
+    read_batches_from(disk, &mut start, |_, records| visit(records))
 }
 
-/// As [`read_batches`], from the start of the file of `at`. After an error, `at` is the last batch before the problem.
+/// Returns where a log ends, what follows it, and its last batch with records.
+pub(crate) fn find_end(disk: &mut impl Disk) -> Result<(End, Tail, Option<End>), WalError> {
+    let (mut start, mut last) = (start_of(disk)?, None);
+    let (end, _, tail) = read_batches_from(disk, &mut start, |batch, records| {
+        last = if records.is_empty() { last } else { Some(batch) };
+        Ok(())
+    })?;
+    Ok((end, tail, last))
+}
+
+fn start_of(disk: &mut impl Disk) -> io::Result<End> {
+    Ok(End { file: disk.files()?.into_iter().min().unwrap_or(0), batch: [0; 2] })
+}
+
+/// As [`read_batches`], from the start of the file of `at`, and with the place of each batch. After an error, `at` is the last batch before the problem.
 pub(crate) fn read_batches_from(
     disk: &mut impl Disk,
     at: &mut End,
-    mut visit: impl FnMut(&[u8]) -> Result<(), WalError>,
+    mut visit: impl FnMut(End, &[u8]) -> Result<(), WalError>,
 ) -> Result<(End, bool, Tail), WalError> {
     let (files, first) = (disk.files()?, at.file);
     let mut reader = FileReader::open(disk, first)?;
@@ -248,7 +269,7 @@ impl<'a, D: Disk> FileReader<'a, D> {
     fn read_all(
         &mut self,
         end: &mut End,
-        visit: &mut impl FnMut(&[u8]) -> Result<(), WalError>,
+        visit: &mut impl FnMut(End, &[u8]) -> Result<(), WalError>,
     ) -> Result<bool, WalError> {
         *end = End { file: self.file, batch: [0; 2] };
         while let Some(header) = self.read(end.offset())? {
@@ -258,8 +279,9 @@ impl<'a, D: Disk> FileReader<'a, D> {
             if header.is_last && end.offset() > 0 {
                 return Ok(true);
             }
-            visit(header.records(&self.batch))?;
-            end.batch = [end.offset(), end.offset() + header.padded_len() as u64];
+            let next = End { batch: [end.offset(), end.offset() + header.padded_len() as u64], ..*end };
+            visit(next, header.records(&self.batch))?;
+            *end = next;
         }
         if end.offset() == 0 {
             return Err(if self.len < BLOCK { WalError::Damaged("it ends early") } else { WRONG_CHECKSUM });

@@ -281,6 +281,11 @@ impl Settings {
         mode.filter(|_| self.node.cache.is_empty())
     }
 
+    /// Returns `node.ring_dir`, if it is set.
+    pub(crate) fn ring_dir(&self) -> Option<&std::path::Path> {
+        if let Some(Value::Path(path)) = self.value(KeyId::NodeRingDir) { Some(path) } else { None }
+    }
+
     pub(crate) fn saves_on_stop(&self) -> bool {
         self.value(KeyId::NodeSaveOnStop) == Some(&Value::Flag(true))
     }

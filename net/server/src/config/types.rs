@@ -234,7 +234,7 @@ pub enum Io {
 pub enum Durability {
     /// Only when the node stops.
     Memory,
-    /// In a write-ahead log, after they are acknowledged.
+    /// In a write-ahead log, after they are acknowledged. Until then they are in memory that outlives the process.
     Async,
     /// In a write-ahead log, before they are acknowledged.
     Sync,

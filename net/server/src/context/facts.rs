@@ -164,6 +164,11 @@ impl Facts {
         (2 * replication.suspicion).max(3 * replication.read_lease)
     }
 
+    /// Returns the size of each CPU's ring. Half of it must hold what the CPU logs during one sync.
+    pub(crate) fn ring_bytes(&self) -> usize {
+        (self.engine.log_bytes / 4).clamp(4 << 20, 64 << 20).next_multiple_of(1 << 16)
+    }
+
     /// Returns the CPU of a node with `cpu_count` CPUs on which `group` lives.
     #[inline]
     #[must_use]

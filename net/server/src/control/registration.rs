@@ -14,7 +14,7 @@ use quorate_engine::control::upgrade::renew;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::ReplicaId;
 use quorate_engine::time::Instant;
-use quorate_engine::wal::{Heir, Mode, Writer};
+use quorate_engine::wal::{Heir, Writer};
 
 use super::env::Env;
 use super::groups::Groups;
@@ -183,8 +183,11 @@ impl Registration {
         if !self.is_formed && (begins_log || (is_backup && self.accepted_log.is_some())) {
             return;
         }
-        let saved = if mode == Some(Mode::Sync) { Saved::Acknowledged } else { Saved::Part };
-        let (mut manifest, mut heir) = (Manifest::new(&env.facts, replica, self.nonce, saved), None);
+        // The files alone have all that is acknowledged only if there is no ring.
+        let rings = env.shared.rings.get().map(|rings| rings.path().to_owned());
+        let saved = if mode.is_some() && rings.is_none() { Saved::Acknowledged } else { Saved::Part };
+        let (mut manifest, mut heir) =
+            (Manifest { rings, ..Manifest::new(&env.facts, replica, self.nonce, saved) }, None);
         let found = self.found.take();
         match (&found, self.accepted_log) {
             (Some(found), Some(log)) => {

@@ -51,10 +51,16 @@ impl Wal {
             }
         }
         request_purge();
-        let Some(mode) = env.facts.settings.wal_mode() else { return };
+        if env.facts.settings.wal_mode().is_none() {
+            return;
+        }
         match WriterThread::start(env.id, &env.shared, disk(env, stamp), log) {
             Ok(thread) => {
-                shard.start_recording(mode, Limits::default(), log);
+                shard.start_recording(
+                    env.shared.rings.get().and_then(|rings| rings.take(env.id)),
+                    Limits::default(),
+                    log,
+                );
                 *self = Self::Recording(thread);
             }
             Err(error) => {

@@ -78,7 +78,7 @@ fn try_save(dir: &mut WalDir, cpus: &[CpuThread], facts: &Facts, manifest: &Mani
     let ends: Vec<_> = cpus.iter().map(CpuThread::wait_until_saved).collect::<Option<_>>()?;
     let ends: io::Result<Vec<Option<End>>> = ends.into_iter().collect();
     Some(ends.and_then(|ends| match ends.into_iter().collect() {
-        Some(ends) => dir.commit(&Manifest { saved: Saved::All, ends, ..manifest.clone() }),
+        Some(ends) => dir.commit(&Manifest { saved: Saved::All, rings: None, ends, ..manifest.clone() }),
         // That of a running process claims only what survives a crash.
         None => dir.commit(manifest),
     }))

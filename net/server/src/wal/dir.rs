@@ -16,11 +16,13 @@ use quorate_engine::engine::Engine;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, GroupId};
 use quorate_engine::versions::Versions;
-use quorate_engine::wal::{Heir, Recorder, Recovery, Tail, WalError};
+use quorate_engine::wal::{Heir, Mode, Recorder, Recovery, Tail, WalError};
 
 use super::disk::{EXTENSION, FileDisk, prefix_of, sync_dir};
 use super::manifest::{self, Manifest};
+use super::rings::{self, RingDir};
 use crate::context::facts::Facts;
+use crate::context::rings::Rings;
 use crate::io::{clock, private_file};
 
 const REJECTED: &str = "manifest.rejected";
@@ -40,6 +42,7 @@ pub struct LoadError {
 pub struct WalDir {
     path: PathBuf,
     lock: Option<File>,
+    rings: Option<RingDir>,
 }
 
 /// The logs that an earlier process has left.
@@ -60,14 +63,16 @@ pub(crate) fn path_of(facts: &Facts) -> PathBuf {
 impl WalDir {
     /// Creates nothing: a node in memory mode that never stops cleanly needs no directory.
     pub fn new(facts: &Facts) -> Self {
-        Self { path: path_of(facts), lock: None }
+        Self { path: path_of(facts), lock: None, rings: None }
     }
 
     /// Locks the directory of any stopped node, and returns its logs.
     pub fn open(path: &Path) -> Result<(Self, Found), LoadError> {
-        let mut dir = Self { path: path.to_owned(), lock: None };
+        let mut dir = Self { path: path.to_owned(), lock: None, rings: None };
         let manifest = dir.lock().map_err(WalError::from).and_then(|()| manifest::load(path));
-        let manifest = manifest.map_err(|error| LoadError::new(path, path, &error))?;
+        let mut manifest = manifest.map_err(|error| LoadError::new(path, path, &error))?;
+        // The logs may be damaged or read-only. They then count as incomplete, and the caller reads what it can.
+        let _ = rings::drain(path, &mut manifest);
         Ok((dir, Found { path: path.to_owned(), manifest, is_damaged: Arc::default(), superseded: Vec::new() }))
     }
 
@@ -82,7 +87,7 @@ impl WalDir {
         }
         self.lock().map_err(|error| LoadError::new(&self.path, &self.path, &error.into()))?;
         let path = self.path.join(manifest::NAME);
-        let manifest: Manifest = match manifest::load(&self.path) {
+        let mut manifest: Manifest = match manifest::load(&self.path) {
             Err(WalError::Io(error)) if error.kind() == ErrorKind::NotFound => {
                 if logs(&self.path).next().is_some() {
                     tracing::warn!(path = %self.path.display(), "ignoring files without a manifest, which were unfinished or rejected");
@@ -106,7 +111,41 @@ impl WalDir {
             let remedy = format!("correct the configuration, or delete {} and restore again", self.path.display());
             return Err(LoadError { path, problem, remedy });
         }
+        rings::drain(&self.path, &mut manifest).map_err(|(file, error)| LoadError::new(&self.path, &file, &error))?;
         Ok(Some(Found { path: self.path.clone(), manifest, is_damaged: Arc::default(), superseded: Vec::new() }))
+    }
+
+    /// Creates the rings of this process, after [`WalDir::find`]. Without them, acknowledgements wait for the disk.
+    ///
+    /// # Errors
+    /// `node.ring_dir` is set, and cannot hold them.
+    pub(crate) fn create_rings(&mut self, facts: &Facts) -> io::Result<Option<Rings>> {
+        if facts.settings.wal_mode() != Some(Mode::Async) {
+            return Ok(None);
+        }
+        let chosen = facts.settings.ring_dir();
+        let parent = chosen.unwrap_or(Path::new(rings::DEFAULT_DIR));
+        let (dir, rings) = match RingDir::create(parent, &self.path, facts.cpu_count, facts.ring_bytes()) {
+            Ok(created) => created,
+            Err(error) if chosen.is_some() => return Err(error),
+            Err(error) => {
+                tracing::warn!(
+                    path = rings::DEFAULT_DIR,
+                    %error,
+                    bytes = usize::from(facts.cpu_count) * facts.ring_bytes(),
+                    "cannot create the ring of the write-ahead log, so every write waits for the disk; set node.ring_dir to a tmpfs with room"
+                );
+                return Ok(None);
+            }
+        };
+        if chosen.is_none() && rings::is_default_dir_short_lived() {
+            tracing::warn!(
+                "the ring of the write-ahead log ends with this container, so a crash of all nodes would lose their last writes; \
+                 set node.ring_dir to a tmpfs that outlives it"
+            );
+        }
+        self.rings = Some(dir);
+        Ok(Some(rings))
     }
 
     /// Creates the directory, and keeps other processes out of it until this one ends.
@@ -162,8 +201,14 @@ impl WalDir {
             let saved = Recorder::save(&mut engine, &mut versions, clock::now(), &mut disk);
             ends.push(saved.map_err(|error| found.error(&disk.path(), &error.into()))?);
         }
-        found.manifest =
-            Manifest { cpus: facts.cpu_count, stamp, ends, saved: found.saved(), ..found.manifest.clone() };
+        found.manifest = Manifest {
+            cpus: facts.cpu_count,
+            stamp,
+            ends,
+            saved: found.saved(),
+            rings: None,
+            ..found.manifest.clone()
+        };
         Ok(())
     }
 }
@@ -171,6 +216,8 @@ impl WalDir {
 impl Drop for WalDir {
     /// Closing is not enough: a child that the host is spawning shares the lock until it executes its program.
     fn drop(&mut self) {
+        // First, or the next process could find them locked.
+        self.rings = None;
         if let Some(file) = &self.lock {
             let _ = file.unlock();
         }

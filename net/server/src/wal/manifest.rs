@@ -32,6 +32,8 @@ pub struct Manifest {
     pub cpus: u16,
     pub stamp: u64,
     pub saved: Saved,
+    /// The directory with the rings of the process that writes them, which can raise `saved`. Earlier releases ignore it.
+    pub rings: Option<String>,
     /// Where each log ends; empty while a process writes them.
     pub ends: Vec<End>,
     /// The process that wrote them.
@@ -70,6 +72,7 @@ impl Manifest {
             cpus,
             stamp: nonce,
             saved,
+            rings: None,
             ends,
             replica,
             nonce,

@@ -29,10 +29,20 @@ impl Replication {
         held.min(self.synced.unwrap_or_default().last)
     }
 
-    pub(in crate::group) fn record_synced(&mut self, synced: Synced) {
+    /// Returns whether anything may have waited for that. With a ring nothing has, because it has an entry before any follower.
+    #[inline]
+    pub(in crate::group) fn record_synced(&mut self, synced: Synced, config: &GroupConfig, replica: &Replica) -> bool {
+        let before = self.synced;
         if !planted::is(planted::durability::LEADER_NOT_SYNCED) {
             self.synced = Some(synced);
         }
+        let is_routine = |before: Synced| {
+            before.renewals == synced.renewals
+                && config.write_quorum > 1
+                && !self.needs_all(replica.commit)
+                && self.peers.iter().all(|peer| peer.voted <= before.last)
+        };
+        !before.is_some_and(is_routine)
     }
 
     /// Returns how far to commit, if that is beyond the commit index.

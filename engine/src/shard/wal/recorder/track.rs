@@ -25,7 +25,7 @@ pub(super) struct Track {
     renewals: Vec<u8>,
     /// What waits for the next batch, if that has a change that others rely on.
     next: Option<Vec<Withheld>>,
-    /// The same for the batch that is being written.
+    /// The same for what has been recorded, and is neither in the ring nor synced.
     in_flight: Option<(Marks, Vec<Withheld>)>,
 }
 
@@ -97,7 +97,7 @@ impl Track {
         change
     }
 
-    /// Keeps a message until the disk has all that it states; returns it if the disk has. It replaces an earlier one of its kind.
+    /// Keeps a message until the log has all that it states; returns it if the log has. It replaces an earlier one of its kind.
     pub(super) fn withhold(&mut self, message: Withheld) -> Option<Withheld> {
         let Some(waiting) = self.next.as_mut().or(self.in_flight.as_mut().map(|(_, waiting)| waiting)) else {
             return Some(message);
@@ -112,7 +112,8 @@ impl Track {
         if !group.is_recorded() {
             return;
         }
-        let (marks, saved) = (group.marks(), self.marks.replace(group.marks()));
+        let marks = group.marks();
+        let saved = self.marks.replace(marks);
         if group.has_unrecorded_entries() || saved.is_none_or(|saved| marks.has_other_log_than(saved)) {
             group.record_entries(&shared.pool, usize::MAX, batch);
         }
@@ -178,16 +179,23 @@ impl Track {
         is_done
     }
 
-    /// The batch has all of the group, and is written now. Returns whether anything waits for that.
-    pub(super) fn seal(&mut self, group: &Group) -> bool {
-        self.in_flight = self.next.take().map(|waiting| (group.marks(), waiting));
-        self.in_flight.is_some()
+    /// The batch has all of the group, because [`Track::record`] has just been called.
+    #[inline]
+    pub(super) fn seal(&mut self) {
+        let Some((marks, mut waiting)) = self.marks.and_then(|marks| Some((marks, self.next.take()?))) else { return };
+        // The ring had no room for an earlier part of this batch.
+        if let Some((_, earlier)) = self.in_flight.take() {
+            waiting.splice(..0, earlier);
+        }
+        self.in_flight = Some((marks, waiting));
     }
 
-    pub(super) fn on_synced(&mut self, group: &mut Group, shared: &mut Shared, now: Instant) {
-        let Some((marks, waiting)) = self.in_flight.take() else { return };
+    /// Sends what has waited for the sealed part of the batch. Returns whether the group needs a turn.
+    #[inline]
+    pub(super) fn release(&mut self, group: &mut Group, shared: &mut Shared, now: Instant) -> bool {
+        let Some((marks, waiting)) = self.in_flight.take() else { return false };
         waiting.into_iter().for_each(|message| shared.outputs.release(message));
-        group.on_synced(shared, now, marks);
+        group.on_synced(shared, now, marks)
     }
 
     fn record_renewals(&mut self, group: &Group, wants_all: bool, batch: &mut Batch) {

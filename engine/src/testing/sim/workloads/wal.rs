@@ -14,10 +14,11 @@ use crate::base::ids::{NodeId, ReplicaId};
 use crate::base::time::Instant;
 use crate::control::state::Saved;
 use crate::shard::Shard;
-use crate::shard::wal::{Batch, End, Limits, Log, Mode, Recovery, Tail, Writer};
+use crate::shard::wal::{Batch, End, Limits, Log, Mode, Recovery, Ring, Tail, Writer};
 use crate::storage::wal::files::read_batches;
 use crate::storage::wal::tail::SECTOR_BYTES;
 use crate::testing::disk::MemoryDisk;
+use crate::testing::mapping::MemoryMapping;
 use crate::testing::sim::plan::{MS, Plan};
 use crate::testing::sim::routing::Origin;
 use crate::testing::sim::swarm::Feature;
@@ -117,8 +118,9 @@ impl Sim {
         if log.is_checkpointing {
             self.note(SOMETIMES[4]);
         }
+        let ring = (mode == Mode::Async).then(|| Ring::new(Box::new(MemoryMapping::new(1 << 16))));
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
-        node.shard.as_mut().expect("it has started").start_recording(mode, limits, log);
+        node.shard.as_mut().expect("it has started").start_recording(ring, limits, log);
         let writer = Writer::open_before(&mut disk, log.end, log.tail).expect("memory takes all");
         node.wal = Some(Wal { writer, disk, in_flight: None, last: None, is_doomed: false, delay_ns: 0 });
     }

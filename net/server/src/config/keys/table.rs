@@ -160,9 +160,16 @@ keys![
         Durability,
         ("node", "durability"),
         Kind::Choice { words: &["memory", "async", "sync"], later: &[] },
-        Fallback::Text("memory"),
-        "where a write is when it is acknowledged: in the memory of a quorum; there, and on its disks soon after (async); \
-         or on its disks (sync)",
+        Fallback::Text("async"),
+        "where a write is when it is acknowledged: in the processes of a quorum (memory); in memory that outlives them, and \
+         on their disks soon after (async); or on their disks (sync)",
+    ),
+    key(
+        NodeRingDir,
+        ("node", "ring_dir"),
+        Kind::Path { bytes_max: PATH_BYTES_MAX },
+        Fallback::Derived("/dev/shm"),
+        "directory on a tmpfs that outlives the process and its container, for the writes that async mode has not synced yet",
     ),
     key(
         NodeResidentMax,

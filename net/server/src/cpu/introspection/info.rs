@@ -5,7 +5,6 @@ use std::fmt::Write as _;
 
 use quorate_engine::GroupState;
 use quorate_engine::machine::stats::KeyStats;
-use quorate_engine::wal::Mode;
 use quorate_resp::Args;
 use quorate_resp::session::{REDIS_VERSION, ServerView as _};
 
@@ -150,8 +149,10 @@ fn server_seen_from(text: &mut String, cpu: CpuView<'_>, scope: Scope) {
     line(text, format_args!("quorate_node:{}", facts.node));
     let promise = match facts.settings.wal_mode() {
         None => "in the memory of a write quorum of processes",
-        Some(Mode::Async) => "in the memory of a write quorum of processes, and soon on the disk of this node",
-        Some(Mode::Sync) => "on the disks of a write quorum, if every node has this mode",
+        Some(_) if cpu.env.shared.rings.get().is_some() => {
+            "in memory that outlives the processes of a write quorum, and soon on their disks, if every node has this mode"
+        }
+        Some(_) => "on the disks of a write quorum, if every node has this mode",
     };
     line(
         text,

@@ -1,0 +1,194 @@
+//! The ring: memory that outlives the process, with the records that its log's files may still lack.
+//!
+//! One batch is written while the next is collected, so the ring has two halves, which the batches take in turn. A half holds a prefix
+//! of its batch, and names the batch before it. The next process finds the half that follows the last batch in the files, and
+//! appends from there. An older copy of the files ends elsewhere, so it never passes for the current one.
+//!
+//! # Format
+//! | Word | Field |
+//! |---|---|
+//! | 0 | [`FORMAT`] |
+//! | 1 | The position that the newer half follows |
+//! | 2 | The position at which a later process has appended the records |
+//! | 3, 5 | For each half, the position of the last batch with records before it |
+//! | 4, 6 | For each half, the length of its records, and the CRC-32C of that position and of them |
+//!
+//! The halves follow from [`HEADER_BYTES`] on.
+//!
+//! # Invariants
+//! R1. The process may die between any two writes. Each change takes effect with the store of one word.
+//! R2. The newer half has records only if the batch before it is synced, or is whole in the other half.
+//!
+//! # Source
+//! `docs/storage.md`, "The ring".
+
+use core::fmt::Debug;
+
+use crc32c::{crc32c, crc32c_append};
+
+use super::files::{Disk, End, Writer, find_end};
+use super::{BLOCK_BYTES, Batch, Tail, WalError};
+use crate::base::planted::{self, durability};
+
+const FORMAT: u64 = u64::from_le_bytes(*b"QRING\0\0\x01");
+const HEADER_BYTES: usize = 64;
+const NEWER: usize = 1;
+const DRAINED: usize = 2;
+const FOLLOWS: [usize; 2] = [3, 5];
+const CONTENT: [usize; 2] = [4, 6];
+/// What the first batch of a process follows. That batch is not in the ring, and nothing is acknowledged until it is synced.
+const ANY: u64 = 0;
+const NOWHERE: u64 = u64::MAX;
+
+/// Memory that the next process finds as this one has left it.
+pub trait Mapping: Debug + Send {
+    /// Returns its length.
+    fn len_bytes(&self) -> usize;
+    /// Fills `bytes`.
+    fn read(&self, offset: usize, bytes: &mut [u8]);
+    /// Overwrites bytes. If the process dies meanwhile, any of them may be kept.
+    fn write(&mut self, offset: usize, bytes: &[u8]);
+    /// Overwrites eight aligned bytes at once, in native order, after all earlier writes and before all later ones.
+    fn store(&mut self, offset: usize, word: u64);
+}
+
+/// The ring of a running process.
+#[derive(Debug)]
+pub struct Ring {
+    mapping: Box<dyn Mapping>,
+    half_bytes: usize,
+    /// The half of the batch that is being collected.
+    half: usize,
+    /// How many bytes of records that half takes, and has.
+    capacity: usize,
+    len: usize,
+    checksum: u32,
+}
+
+impl Ring {
+    /// Formats a mapping, for a process that has not written to its log yet.
+    ///
+    /// # Panics
+    /// If the mapping is shorter than 64 bytes.
+    #[must_use]
+    pub fn new(mapping: Box<dyn Mapping>) -> Self {
+        let half_bytes = half_bytes(&*mapping).expect("a mapping has room for the header");
+        let mut ring = Self { mapping, half_bytes, half: 0, capacity: 0, len: 0, checksum: 0 };
+        ring.store(DRAINED, NOWHERE);
+        ring.store(FOLLOWS[0], NOWHERE);
+        ring.begin_half(ANY);
+        ring.store(0, FORMAT);
+        ring
+    }
+
+    /// Returns how many bytes of records it takes of the batch that is being collected.
+    pub(crate) fn capacity(&self) -> usize {
+        self.capacity
+    }
+
+    /// Adds what it lacks of the batch that is being collected. Returns `false`, without effect, if that does not fit.
+    #[inline]
+    pub(crate) fn try_publish(&mut self, records: &[u8]) -> bool {
+        if records.len() > self.capacity {
+            return false;
+        }
+        let new = &records[self.len..];
+        self.mapping.write(HEADER_BYTES + self.half * self.half_bytes + self.len, new);
+        (self.len, self.checksum) = (records.len(), crc32c_append(self.checksum, new));
+        self.store_content();
+        true
+    }
+
+    /// Takes the other half for the next batch. The last one has records, and is about to be written up to `end`.
+    pub(crate) fn on_sealed(&mut self, end: End) {
+        self.begin_half(position(end));
+        self.capacity = self.half_bytes;
+    }
+
+    /// Drops the batch that was sealed last, because it is on the disk.
+    pub(crate) fn on_synced(&mut self) {
+        self.store(FOLLOWS[1 - self.half], NOWHERE);
+    }
+
+    fn begin_half(&mut self, follows: u64) {
+        (self.half, self.len, self.checksum) = (1 - self.half, 0, seed(follows));
+        self.store_content();
+        self.store(FOLLOWS[self.half], follows);
+        self.store(NEWER, follows);
+    }
+
+    #[inline]
+    fn store_content(&mut self) {
+        self.store(CONTENT[self.half], (self.len as u64) << 32 | u64::from(self.checksum));
+    }
+
+    #[inline]
+    fn store(&mut self, word: usize, value: u64) {
+        self.mapping.store(word * size_of::<u64>(), value);
+    }
+}
+
+/// Appends to a log what only the ring of its dead process has, and syncs it. Returns whether the log then has all that the
+/// process has published. If not, nothing has changed. It may be repeated, also after a crash in the middle.
+pub(crate) fn drain(mapping: &mut dyn Mapping, disk: &mut impl Disk) -> Result<bool, WalError> {
+    let (end, tail, last) = find_end(disk)?;
+    let unwritten = read_after(mapping, last.map(position)).filter(|_| tail != Tail::Damaged);
+    let Some(mut batch) = unwritten else { return Ok(false) };
+    let mut writer = Writer::open_before(disk, end, tail)?;
+    if !batch.records().is_empty() {
+        mapping.store(DRAINED * size_of::<u64>(), position(end.after(&batch)));
+        writer.append(disk, &mut batch)?;
+        writer.confirm(disk)?;
+    }
+    Ok(true)
+}
+
+/// Returns the records that follow the batch at `last`, or `None` if the ring is damaged or follows another one.
+fn read_after(mapping: &dyn Mapping, last: Option<u64>) -> Option<Batch> {
+    let half_bytes = half_bytes(mapping)?;
+    let load = |word: usize| {
+        let mut bytes = [0; size_of::<u64>()];
+        mapping.read(word * size_of::<u64>(), &mut bytes);
+        u64::from_ne_bytes(bytes)
+    };
+    let records_of = |half: usize| {
+        let content = load(CONTENT[half]);
+        let mut records = vec![0; usize::try_from(content >> 32).ok().filter(|len| *len <= half_bytes)?];
+        mapping.read(HEADER_BYTES + half * half_bytes, &mut records);
+        let checksum = crc32c_append(seed(load(FOLLOWS[half])), &records);
+        (u64::from(checksum) == content & u64::from(u32::MAX) || planted::is(durability::RING_UNCHECKED))
+            .then_some(records)
+    };
+    let newer = (0..2).find(|half| load(0) == FORMAT && load(FOLLOWS[*half]) == load(NEWER))?;
+    let follows_log = |half: usize| load(FOLLOWS[half]) == ANY || Some(load(FOLLOWS[half])) == last;
+    let halves: &[usize] = match () {
+        () if Some(load(DRAINED)) == last => &[],
+        () if follows_log(newer) => &[newer],
+        () if follows_log(1 - newer) => &[1 - newer, newer],
+        () if planted::is(durability::OLD_LOG_PASSES) => &[],
+        () => return None,
+    };
+    let mut batch = Batch::default();
+    for half in halves {
+        batch.extend(&records_of(*half)?);
+    }
+    Some(batch)
+}
+
+/// A half states its length in 32 bits.
+fn half_bytes(mapping: &dyn Mapping) -> Option<usize> {
+    Some((mapping.len_bytes().checked_sub(HEADER_BYTES)? / 2).min(u32::MAX as usize))
+}
+
+/// Names the last batch of a log. That is never [`ANY`], because a file begins with an empty batch.
+fn position(End { file, batch: [start, _] }: End) -> u64 {
+    file.rotate_left(32) ^ (start / BLOCK_BYTES as u64)
+}
+
+fn seed(follows: u64) -> u32 {
+    crc32c(&follows.to_le_bytes())
+}
+
+#[cfg(test)]
+#[cfg(feature = "testing")]
+mod tests;

@@ -1,0 +1,235 @@
+//! The files behind a process's [rings](quorate_engine::wal::Ring), on a tmpfs that outlives it.
+//!
+//! Each process has a directory in `node.ring_dir`, with a ring for each CPU. Its manifest names that directory, which is never in
+//! `node.data_dir`: a volume that is rolled back would take the rings back too. The file `owner` is locked while the process runs,
+//! and says where its log is. So any node can free the rings of a log that has been deleted.
+
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorate_engine::control::state::Saved;
+use quorate_engine::wal::{Ring, WalError, drain_ring};
+use rustix::fs::{FallocateFlags, fallocate, statfs};
+use serde::{Deserialize, Serialize};
+
+use super::disk::FileDisk;
+use super::manifest::{self, Manifest};
+use super::mapping::FileMapping;
+use crate::context::rings::Rings;
+use crate::io::private_file;
+use crate::io::random::random_id;
+
+pub(crate) const DEFAULT_DIR: &str = "/dev/shm";
+const PREFIX: &str = "quorate-ring-";
+const OWNER: &str = "owner";
+/// A process that has just died, or one that sweeps, holds the lock only for a moment.
+const LOCK_ATTEMPTS: u32 = 100;
+const LOCK_RETRY_EVERY: Duration = Duration::from_millis(10);
+
+/// The directory of this process. Dropping it frees the rings, unless the manifest names them.
+#[derive(Debug)]
+pub(crate) struct RingDir {
+    path: PathBuf,
+    owner: File,
+}
+
+/// Where a log is.
+#[derive(Serialize, Deserialize)]
+struct Owner {
+    path: OsString,
+    /// The device and inode of that directory, and of each above it.
+    ancestors: Vec<(u64, u64)>,
+}
+
+impl RingDir {
+    /// Creates `count` rings for the log in `log_dir`. All their memory is reserved, so that no later write can fail.
+    pub(crate) fn create(parent: &Path, log_dir: &Path, count: u16, ring_bytes: usize) -> io::Result<(Self, Rings)> {
+        let parent = parent.canonicalize()?;
+        if statfs(&parent)?.f_type != libc::TMPFS_MAGIC as _ {
+            return Err(io::Error::other("it is not on a tmpfs"));
+        }
+        sweep(&parent);
+        let path = parent.join(format!("{PREFIX}{:016x}", random_id()?));
+        let name = path.to_str().ok_or_else(|| io::Error::other("its path is not UTF-8"))?.to_owned();
+        let owner = Owner::of(log_dir)?;
+        DirBuilder::new().mode(0o700).create(&path)?;
+        let created = Self::fill(&path, &owner, count, ring_bytes).inspect_err(|_| drop(fs::remove_dir_all(&path)));
+        let (owner, rings) = created?;
+        Ok((Self { path, owner }, Rings::new(name, rings)))
+    }
+
+    fn fill(path: &Path, owner: &Owner, count: u16, ring_bytes: usize) -> io::Result<(File, Vec<Ring>)> {
+        // A sweep leaves an empty file alone, and a locked one.
+        let lock = private_file::open(&path.join(OWNER))?;
+        lock.lock()?;
+        fs::write(path.join(OWNER), crate::json::to_vec(owner))?;
+        let create = |cpu: u16| {
+            let file = private_file::open(&path.join(cpu.to_string()))?;
+            fallocate(&file, FallocateFlags::empty(), 0, ring_bytes as u64)?;
+            Ok(Ring::new(Box::new(FileMapping::new(&file)?)))
+        };
+        Ok((lock, (0..count).map(create).collect::<io::Result<_>>()?))
+    }
+}
+
+impl Drop for RingDir {
+    fn drop(&mut self) {
+        let _ = self.owner.unlock();
+        remove_if_unused(&self.path);
+    }
+}
+
+impl Owner {
+    fn of(log_dir: &Path) -> io::Result<Self> {
+        let path = log_dir.canonicalize()?;
+        Ok(Self { ancestors: path.ancestors().map(identity).collect::<io::Result<_>>()?, path: path.into() })
+    }
+
+    /// Whether this process would see the log if it existed. Another container or an unmounted volume may have it.
+    fn is_in_sight(&self) -> bool {
+        let ancestors = Path::new(&self.path).ancestors().zip(&self.ancestors);
+        let mut on_its_device = ancestors.take_while(|(_, (device, _))| *device == self.ancestors[0].0);
+        on_its_device.any(|(path, expected)| identity(path).is_ok_and(|found| found == *expected))
+    }
+}
+
+/// Completes the logs of a dead process from its rings. If they are whole then, the manifest says so and the rings are freed.
+///
+/// # Errors
+/// The file of a log that cannot be read or written.
+pub(super) fn drain(log_dir: &Path, manifest: &mut Manifest) -> Result<(), (PathBuf, WalError)> {
+    let Some(path) = manifest.rings.clone().map(PathBuf::from) else { return Ok(()) };
+    let _lock = match lock_for(&path, log_dir) {
+        Ok(lock) => lock,
+        Err(error) => {
+            tracing::warn!(
+                path = %path.display(),
+                %error,
+                "cannot use the ring of the last process, which had its last writes; that is expected after a power cut; \
+                 otherwise put node.ring_dir on a tmpfs that outlives the process and its container"
+            );
+            return Ok(());
+        }
+    };
+    let drain_one = |cpu: u16| {
+        let mut disk = FileDisk::new(log_dir, manifest.stamp, cpu.into());
+        let file = File::options().read(true).write(true).open(path.join(cpu.to_string()));
+        let Ok(mut mapping) = file.and_then(|file| FileMapping::new(&file)) else { return Ok(Saved::Part) };
+        drain_ring(&mut mapping, &mut disk).map_err(|error| (disk.path(), error))
+    };
+    let drained: Vec<_> = std::thread::scope(|scope| {
+        let spawn = |cpu| std::thread::Builder::new().spawn_scoped(scope, move || drain_one(cpu));
+        let threads: Vec<_> = (0..manifest.cpus).map(spawn).collect();
+        let joined = threads.into_iter().map(|thread| thread?.join().map_err(|_| io::Error::other("it has panicked")));
+        joined.map(|joined| joined.unwrap_or_else(|error| Err((log_dir.to_owned(), error.into())))).collect()
+    });
+    let drained = drained.into_iter().collect::<Result<Vec<Saved>, _>>()?;
+    if drained.iter().any(|saved| *saved != Saved::Acknowledged) {
+        tracing::warn!(
+            path = %log_dir.display(),
+            "the write-ahead log does not end where the ring of the last process begins: it is an older copy, or one of them is damaged"
+        );
+        return Ok(());
+    }
+    (manifest.saved, manifest.rings) = (Saved::Acknowledged, None);
+    manifest::store(log_dir, manifest).map_err(|error| (log_dir.join(manifest::NAME), error.into()))?;
+    let _ = fs::remove_dir_all(path);
+    Ok(())
+}
+
+/// Whether [`DEFAULT_DIR`] is that of a container, which gets a new one at each start. That of a pod outlives its containers.
+pub(super) fn is_default_dir_short_lived() -> bool {
+    let is_container = ["/.dockerenv", "/run/.containerenv"].iter().any(|marker| Path::new(marker).exists());
+    let is_own = |mounts: String| mounts.lines().any(|mount| mount.split(' ').take(2).eq(["shm", DEFAULT_DIR]));
+    is_container
+        && std::env::var_os("KUBERNETES_SERVICE_HOST").is_none()
+        && fs::read_to_string("/proc/mounts").is_ok_and(is_own)
+}
+
+/// Locks the rings of a log. After a reboot, any user could have made a directory of their name.
+fn lock_for(path: &Path, log_dir: &Path) -> io::Result<File> {
+    if !is_dir_of(path, fs::metadata(log_dir.join(manifest::NAME))?.uid())? {
+        return Err(io::Error::other("it belongs to another user"));
+    }
+    let file = File::open(path.join(OWNER))?;
+    for _ in 0..LOCK_ATTEMPTS {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_EVERY),
+            Err(TryLockError::Error(error)) => return Err(error),
+        }
+    }
+    Err(io::Error::other("its process still runs, so this log is a copy"))
+}
+
+fn sweep(parent: &Path) {
+    let entries = fs::read_dir(parent).into_iter().flatten().flatten();
+    let rings = entries.filter(|entry| entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes()));
+    rings.for_each(|entry| remove_if_unused(&entry.path()));
+}
+
+/// Removes the rings of a process that has ended, if no manifest names them. In doubt they stay.
+fn remove_if_unused(path: &Path) {
+    let lock_if_unused = || {
+        is_dir_of(path, rustix::process::geteuid().as_raw()).ok().filter(|is_own| *is_own)?;
+        let lock = File::open(path.join(OWNER)).ok().filter(|file| file.try_lock().is_ok())?;
+        let owner = serde_json::from_reader(io::BufReader::new(&lock)).ok().filter(Owner::is_in_sight)?;
+        let is_unused = match manifest::load::<Manifest>(Path::new(&owner.path)) {
+            Ok(manifest) => manifest.rings.is_none_or(|named| Path::new(&named).file_name() != path.file_name()),
+            Err(error) => matches!(error, WalError::Io(error) if error.kind() == ErrorKind::NotFound),
+        };
+        is_unused.then_some(lock)
+    };
+    if let Some(_lock) = lock_if_unused() {
+        let _ = fs::remove_dir_all(path);
+    }
+}
+
+fn is_dir_of(path: &Path, user: u32) -> io::Result<bool> {
+    fs::symlink_metadata(path).map(|metadata| metadata.is_dir() && metadata.uid() == user)
+}
+
+fn identity(path: &Path) -> io::Result<(u64, u64)> {
+    fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a log's directory, and rings for it whose process has been killed.
+    fn killed(parent: &Path) -> (tempfile::TempDir, PathBuf) {
+        let log_dir = tempfile::tempdir().unwrap();
+        let (dir, _) = RingDir::create(parent, log_dir.path(), 2, 4096).unwrap();
+        dir.owner.unlock().unwrap();
+        (log_dir, core::mem::ManuallyDrop::new(dir).path.clone())
+    }
+
+    #[test]
+    fn a_sweep_frees_only_rings_that_no_process_or_log_can_need() {
+        let parent = tempfile::tempdir_in(DEFAULT_DIR).unwrap();
+        let running_log = tempfile::tempdir().unwrap();
+        let (running, _) = RingDir::create(parent.path(), running_log.path(), 1, 4096).unwrap();
+        let (damaged_log, of_damaged) = killed(parent.path());
+        fs::write(damaged_log.path().join(manifest::NAME), "{").unwrap();
+        let (_, of_unseen) = killed(parent.path());
+        let unseen = Owner { path: "/data/saved-1".into(), ancestors: vec![(u64::MAX, 1); 3] };
+        fs::write(of_unseen.join(OWNER), crate::json::to_vec(&unseen)).unwrap();
+        let (_, of_deleted) = killed(parent.path());
+        sweep(parent.path());
+        let paths = [running.path.clone(), of_damaged, of_unseen, of_deleted];
+        assert_eq!(paths.each_ref().map(|path| path.exists()), [true, true, true, false]);
+        drop(running);
+        assert!(!paths[0].exists());
+    }
+
+    #[test]
+    fn a_directory_that_is_not_in_memory_is_refused() {
+        let error = RingDir::create(Path::new("/proc"), &std::env::temp_dir(), 1, 4096).unwrap_err();
+        assert_eq!(error.to_string(), "it is not on a tmpfs");
+    }
+}
