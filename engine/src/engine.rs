@@ -572,7 +572,7 @@ impl Engine {
             return true;
         }
         // What is committed can be applied now, rather than at the end of the turn.
-        self.apply_all_committed();
+        self.apply_for_room();
         // Entries that are held back go last, because their follower then needs a snapshot.
         self.release_applied(may_lose) || self.release_applied(|_| true)
     }

@@ -683,7 +683,7 @@ impl Group {
     /// Returns the epoch in which this replica leads and serves, if it does.
     pub(crate) fn serves(&self) -> Option<Epoch> {
         match &self.role {
-            Role::Leader(leader) => leader.replication.is_serving(self.replica.commit).then_some(self.config.epoch),
+            Role::Leader(leader) => leader.replication.served_epoch(&self.config, self.replica.commit),
             Role::Candidate(_) | Role::Follower(_) => None,
         }
     }
@@ -719,7 +719,9 @@ impl Group {
     /// If one does not hold.
     pub(crate) fn check(&self) {
         self.replica.check();
-        if let Role::Leader(_) = self.role {
+        if let Role::Leader(leader) = &self.role
+            && !leader.replication.is_taking_over(self.replica.applied.index)
+        {
             let (applied, commit) = (self.replica.applied.index, self.replica.commit);
             assert_eq!(
                 applied, commit,

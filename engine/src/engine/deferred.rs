@@ -150,13 +150,17 @@ impl Engine {
         }
     }
 
-    /// Has all followers apply what is committed, because the log is full.
-    pub(super) fn apply_all_committed(&mut self) {
-        self.resume_deferred();
-        let behind: Vec<usize> = self.shared.applying.queued().filter_map(|group| self.position(group)).collect();
-        behind.into_iter().for_each(|position| self.mark_dirty(position));
-        for rank in 0..self.dirty.len() {
-            self.guard_routine(self.dirty[rank], Group::apply_committed);
+    /// Has followers apply their oldest page of the full log, the oldest first, until one can be freed.
+    #[cold]
+    pub(super) fn apply_for_room(&mut self) {
+        let owners = self.shared.pool.oldest_owners().map(|owner| owner as usize);
+        let behind: Vec<usize> = owners.filter(|position| self.groups[*position].may_apply_for_room()).collect();
+        for position in behind {
+            self.mark_dirty(position);
+            self.guard_routine(position, Group::apply_for_room);
+            if self.groups[position].can_release() {
+                return;
+            }
         }
     }
 

@@ -252,10 +252,19 @@ impl Group {
         self.flush_acks(shared, false);
     }
 
-    /// Applies committed entries, unless this replica leads or has diverged. A follower can put this off until it has
-    /// sent its acknowledgements; a leader applies on commit.
-    pub(crate) fn apply_committed(&mut self, shared: &mut Shared) {
-        self.apply_within(shared, Allowance::Whole);
+    /// Whether it does not lead, and committed entries keep the oldest page of its log from being freed.
+    pub(crate) fn may_apply_for_room(&self) -> bool {
+        !self.leads()
+            && self.diverged.is_none()
+            && self.unapplied_len() > 0
+            && !self.replica.log.can_release_oldest(self.replica.applied.index)
+    }
+
+    /// Applies those entries, whatever the budget. A message that finds no room would otherwise be lost.
+    pub(crate) fn apply_for_room(&mut self, shared: &mut Shared) {
+        while self.may_apply_for_room() {
+            self.apply_through(shared, self.replica.applied.index.next(), Allowance::Whole);
+        }
     }
 
     /// Takes the group's part of the job's slice.
@@ -266,7 +275,7 @@ impl Group {
         }
     }
 
-    /// As [`Group::apply_committed`]. Returns `false` if it has left entries to the job.
+    /// Applies committed entries, unless this replica leads or has diverged. Returns `false` if it has left some to the job.
     #[inline]
     pub(super) fn apply_within(&mut self, shared: &mut Shared, allowance: Allowance) -> bool {
         if self.leads() || self.diverged.is_some() {
@@ -274,8 +283,7 @@ impl Group {
         }
         self.apply_through(shared, self.replica.commit, allowance);
         // A shard holds later requests until these have ended, and a snapshot may take long.
-        if self.left.len() > 0 && self.installing().is_some() {
-            self.left.apply_committed(shared, &mut self.replica);
+        if self.left.len() > 0 && self.installing().is_some() && self.unapplied_len() == 0 {
             self.left.end_all(shared);
         }
         if self.unapplied_len() > 0 {

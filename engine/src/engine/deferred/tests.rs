@@ -1,4 +1,5 @@
 mod backlog;
+mod role_changes;
 
 use super::{EXCESS_DIVISOR, UNAPPLIED_LEN_MAX};
 use crate::base::ids::{GroupId, LogIndex, NodeId};
@@ -122,6 +123,24 @@ fn what_needs_the_keys_at_once_finishes_the_entry_first() {
     run_until(&mut cluster, |cluster| is_settled(cluster) && cluster.end(read).is_some());
     cluster.assert_done(transaction);
     cluster.check();
+}
+
+#[test]
+fn a_follower_with_a_full_log_applies_only_what_makes_room() {
+    let config = Config { log_bytes: 4 << 20, value_bytes_max: 256 << 10, ..Config::default() };
+    let (mut cluster, follower) = (Cluster::start(3, 1, 3, 2, config), NODES[1]);
+    cluster.run_for(1);
+    let mut most = 0;
+    for _ in 0..150 {
+        (0..70).for_each(|_| _ = cluster.set(b"b", &[b'v'; 1_000]));
+        cluster.end_turn(NODES[0]);
+        cluster.tick(1);
+        most = most.max(turn(&mut cluster, follower));
+        cluster.deliver_at_once(follower, NODES[0]);
+    }
+    let last = cluster.status(follower, GROUP).last.0;
+    assert!(last > 10_000, "it has taken only {last} entries");
+    assert!(most <= 500, "{most} entries in one turn");
 }
 
 #[test]

@@ -7,7 +7,6 @@
 //! The read lease uses the leader's monotonic clock.
 
 use super::Leader;
-use super::replication::Status;
 use crate::base::ids::LogIndex;
 use crate::base::planted::{self, coherence};
 use crate::base::time::Instant;
@@ -37,9 +36,8 @@ impl Leading<'_> {
         through: LogIndex,
         allowance: Allowance,
     ) {
-        // Reads must see all writes acknowledged by earlier leaders, which precede this epoch's first entry.
-        let is_first =
-            matches!(*self.leader.replication.status(), Status::Serving { view } if self.replica.applied.index < view);
+        // Reads must see all writes acknowledged by earlier leaders, which precede this leader's first entry.
+        let is_first = !self.leader.replication.is_serving(self.replica.applied.index);
         if self.replica.state.is_mid_entry() && !self.apply(shared, now, self.replica.applied.index.next(), allowance) {
             return;
         }

@@ -151,9 +151,9 @@ impl Expiry {
                 }
             });
         }
-        // Like the sweep, a leader ends no lease before its epoch is active. A machine's query only fires timers.
+        // Like the sweep, a leader ends no lease while it takes over. A machine's query only fires timers.
         let is_query = !command.op.is_write() && Call::arguments_of(&command).is_some();
-        if is_query || !log.replication.is_adopted() {
+        if is_query || !log.replication.is_taking_over(log.applied()) {
             // An outage delays no absolute timer.
             let time = if Call::arguments_of(&command).is_some() { time } else { log.clock().holder_time(log.now) };
             let at = SweepTime { time, lease_time: log.lease_time() };

@@ -123,9 +123,11 @@ impl Leading<'_> {
 
     /// Takes the leader's part of the job's slice.
     pub(in crate::group) fn resume_applying(&mut self, shared: &mut Shared, now: Instant) {
-        // A member that held the entry in hand may have been lost since.
-        if self.replica.state.is_mid_entry() && !self.apply(shared, now, self.replica.commit.next(), Allowance::Job) {
-            return;
+        // These need no quorum: what earlier leaders have committed, and the entry in hand, whose holders may have been lost since.
+        let applied = self.replica.applied.index;
+        let through = self.replica.commit.max(if self.replica.state.is_mid_entry() { applied.next() } else { applied });
+        if through > applied && !self.apply(shared, now, through, Allowance::Job) {
+            return shared.applying.push_urgent(self.config.group);
         }
         self.commit_within(shared, now, Allowance::Job);
     }
@@ -133,19 +135,16 @@ impl Leading<'_> {
     fn commit_within(&mut self, shared: &mut Shared, now: Instant, allowance: Allowance) {
         let before = self.replica.commit;
         let Some(Commit { view, held }) = self.leader.replication.try_commit(self.config, self.replica) else { return };
-        // An epoch begins and ends with all that is held.
-        let is_steady =
-            before >= view && self.leader.replication.change().is_none() && !self.leader.replication.is_closing();
-        let allowance = if is_steady { allowance } else { Allowance::Whole };
         if !shared.applying.limits(allowance) {
             self.replica.advance_commit(held);
         }
-        if before < view {
+        self.apply_in_order(shared, now, held, allowance);
+        if before < view && self.replica.commit >= view {
             let (group, epoch) = (self.config.group, self.config.epoch);
+            self.leader.replication.on_view_applied();
             shared.outputs.notify(Event::Serving { group, epoch });
             shared.read_through.add_group(group);
         }
-        self.apply_in_order(shared, now, held, allowance);
         if self.replica.commit < held {
             shared.applying.push_urgent(self.config.group);
         }

@@ -94,6 +94,8 @@ pub(in crate::group) struct Replication {
     ask_at: Option<Instant>,
     /// See [`Replication::renew_again`].
     renew_from: Instant,
+    /// The epoch in which it goes on serving after a change, until it has applied the first entry of that change.
+    outgoing_epoch: Option<Epoch>,
 }
 
 /// The last entry and the last renewal that a leader would still have after a power cut.
@@ -144,6 +146,7 @@ impl Replication {
             learners: Vec::new(),
             ask_at: None,
             renew_from: Instant(0),
+            outgoing_epoch: None,
         }
     }
 
@@ -174,9 +177,19 @@ impl Replication {
         matches!(self.dispute, Dispute::Undecided).then_some(Stuck::Undecided)
     }
 
-    /// Whether its epoch is active, and its first entry committed.
+    /// Whether its epoch is active, and it has committed its first entry of that epoch or of the one that it was serving in.
     pub(in crate::group) fn is_serving(&self, commit: LogIndex) -> bool {
-        matches!(self.status, Status::Serving { view } if commit >= view)
+        matches!(self.status, Status::Serving { view } if commit >= view || self.outgoing_epoch.is_some())
+    }
+
+    /// Returns the epoch in which it serves, if it does.
+    pub(in crate::group) fn served_epoch(&self, config: &GroupConfig, commit: LogIndex) -> Option<Epoch> {
+        self.is_serving(commit).then(|| self.outgoing_epoch.unwrap_or(config.epoch))
+    }
+
+    /// Records that the first entry of the active epoch is applied.
+    pub(in crate::group) fn on_view_applied(&mut self) {
+        self.outgoing_epoch = None;
     }
 
     /// Whether it has appended the last entry of the group.
@@ -254,10 +267,16 @@ impl Replication {
         self.change.as_ref().map_or(config.epoch, |change| change.config.epoch)
     }
 
-    /// Whether it has taken over, and its epoch is not active yet.
+    /// Whether it has taken over, and its epoch is not active yet or it has inherited entries to apply.
     #[inline(always)]
-    pub(in crate::group) fn is_adopted(&self) -> bool {
-        matches!(self.status, Status::Adopted { .. })
+    pub(in crate::group) fn is_taking_over(&self, applied: LogIndex) -> bool {
+        matches!(self.status, Status::Adopted { .. }) || self.is_applying_inherited(applied)
+    }
+
+    /// Whether its epoch is active, and its state still lacks entries of earlier leaders.
+    #[inline(always)]
+    fn is_applying_inherited(&self, applied: LogIndex) -> bool {
+        matches!(self.status, Status::Serving { view } if applied.next() < view && self.outgoing_epoch.is_none())
     }
 
     /// Whether the end of this turn renews the read lease.

@@ -36,13 +36,13 @@ use crate::group::leader::Leader;
 use crate::group::leader::replication::Status;
 use crate::group::output::{Event, SmallMessage};
 use crate::group::reads::readers::Coherence;
-use crate::group::{Group, Leading, Role, Shared};
+use crate::group::{Allowance, Group, Leading, Role, Shared};
 use crate::machine::command::Command;
 use crate::machine::extension::evaluation::{is_effects, overestimate_of};
 use crate::protocol::message::{Append, Fetched, Sealed, StreamId};
 use crate::protocol::quorum::seal_quorum;
 use crate::storage::log::LogFull;
-use crate::storage::replica::{Extended, Replica};
+use crate::storage::replica::{Extended, Replica, Stop};
 
 /// The state of a candidate beside its replica.
 #[derive(Debug, Hash)]
@@ -395,12 +395,16 @@ impl Group {
 
     /// Leads the log as it is here now.
     fn adopt(&mut self, shared: &mut Shared, now: Instant, best: &Answer) -> Result<(), LogFull> {
+        self.finish_entry(shared);
         let Role::Candidate(candidate) = &mut self.role else { return Ok(()) };
         // These entries may be applied, and nothing is said about them before activation.
         let commit = candidate.commit(best);
         let (config, wait_until, awaited) = (candidate.config.clone(), candidate.granted_until(), candidate.awaited());
         self.replica.advance_commit(commit);
-        self.left.apply_committed(shared, &mut self.replica);
+        let commit = self.replica.commit;
+        if self.left.apply_through(shared, &mut self.replica, commit, Allowance::Turn) != Stop::Done {
+            shared.applying.push_urgent(config.group);
+        }
         #[cfg(feature = "planted")]
         if planted::is(rule::KEEP_STAMPS) {
             self.replica.restamp(&mut shared.pool, config.epoch);
@@ -413,28 +417,7 @@ impl Group {
         leader.clock.start(now, time);
         leader.coherence = Coherence::from(view);
         leader.replication.inherit_renewals(self.replica.state.renewals_mut().lead());
-        // Effects were admitted by their measured growth. Older entries lack it, and their bound may far exceed all memory.
-        let mut effects_bytes = shared.bytes_below_target() / 2;
-        self.replica.visit_uncommitted(&shared.pool, |entry| {
-            let (write, applied) = (Command::decode(entry.body()).ok(), self.replica.applied.index);
-            let (mut growth, pads) = write.map_or((0, false), |write| leader.paddings.growth_of(applied, &write));
-            match write.map(|write| write.executed()).filter(is_effects).as_ref().map(overestimate_of) {
-                Some(Some(overestimate)) => growth = growth.saturating_sub(overestimate),
-                Some(None) => {
-                    growth = growth.min(effects_bytes);
-                    effects_bytes -= growth;
-                }
-                None => {}
-            }
-            leader.uncommitted.add(entry.raw().len(), growth);
-            shared.reserved_bytes += growth;
-            if let Some(write) = write {
-                if pads {
-                    leader.paddings.record(&mut leader.uncommitted, [applied, entry.id().index], &write);
-                }
-                leader.record_inherited(&self.replica.state, entry, &write);
-            }
-        });
+        record_unapplied(&mut leader, shared, &self.replica);
         let before = core::mem::replace(&mut self.config, config);
         let mut leading = Leading {
             config: &mut self.config,
@@ -517,6 +500,32 @@ impl Group {
         };
         shared.outputs.fetched(from, self.position, epoch, prev, last);
     }
+}
+
+/// Tells a new leader of the entries that it has to apply, and reserves memory for them.
+fn record_unapplied(leader: &mut Leader, shared: &mut Shared, replica: &Replica) {
+    // Effects were admitted by their measured growth. Older entries lack it, and their bound may far exceed all memory.
+    let mut effects_bytes = shared.bytes_below_target() / 2;
+    replica.visit_from(&shared.pool, replica.applied.index.next(), |entry| {
+        let (write, applied) = (Command::decode(entry.body()).ok(), replica.applied.index);
+        let (mut growth, pads) = write.map_or((0, false), |write| leader.paddings.growth_of(applied, &write));
+        match write.map(|write| write.executed()).filter(is_effects).as_ref().map(overestimate_of) {
+            Some(Some(overestimate)) => growth = growth.saturating_sub(overestimate),
+            Some(None) => {
+                growth = growth.min(effects_bytes);
+                effects_bytes -= growth;
+            }
+            None => {}
+        }
+        leader.uncommitted.add(entry.raw().len(), growth);
+        shared.reserved_bytes += growth;
+        if let Some(write) = write {
+            if pads {
+                leader.paddings.record(&mut leader.uncommitted, [applied, entry.id().index], &write);
+            }
+            leader.record_inherited(&replica.state, entry, &write);
+        }
+    });
 }
 
 #[cfg(test)]

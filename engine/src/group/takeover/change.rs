@@ -86,7 +86,9 @@ impl Leading<'_> {
 
     /// Switches to the configuration that the core has activated.
     fn enter_change(&mut self, shared: &mut Shared, now: Instant, update: &ConfigUpdate) {
-        let Some((config, view)) = self.leader.replication.enter_change() else { return };
+        let Some((config, view)) = self.leader.replication.enter_change(self.config, self.replica.commit) else {
+            return;
+        };
         let (group, epoch) = (config.group, config.epoch);
         *self.config = config;
         if planted::is(coherence::COHERENT_STAYS) {

@@ -24,7 +24,7 @@ use crate::base::time::{Instant, LogTime};
 use crate::group::leader::replication::Replication;
 use crate::group::output::{Refusal, SmallMessage};
 use crate::group::reads::readers::{Coherence, Readers};
-use crate::group::{Group, Role, Shared, Tenure};
+use crate::group::{Allowance, Group, Role, Shared, Tenure};
 use crate::machine::command::{Command, Op};
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::kv::Garbage;
@@ -138,7 +138,7 @@ impl Group {
         self.try_reinstate(shared);
         if let Some(end) = end {
             self.replica.advance_commit(end.index);
-            self.apply_committed(shared);
+            self.apply_within(shared, Allowance::Whole);
         }
         self.left.end_all(shared);
         let is_sound = self.diverged.take().is_none();

@@ -131,7 +131,11 @@ impl OrphanedWrites {
                 && id.index <= replica.log.last()
                 && (planted::is(planted::common::CONFIRMED_BY_INDEX)
                     || replica.log.epoch_at(&shared.pool, id.index) == Some(id.epoch));
+            // Committed entries that are not applied yet may rule it out.
+            let is_superseded = id.index > replica.applied.index
+                && (id.index <= replica.commit || Some(id.epoch) < replica.log.epoch_at(&shared.pool, replica.commit));
             match left.as_read(&waiter) {
+                _ if !is_here && is_superseded => left.supersede(waiter, &mut shared.outputs, &mut shared.serials),
                 _ if !is_here => left.give_up(&waiter, &mut shared.outputs),
                 Some(read) => waiting.attach(&mut shared.waiting, read, &waiter.command),
                 None => waiting.push_write(&mut shared.waiting, WriteWaiter { index: id.index, token, deadline }),
@@ -139,13 +143,7 @@ impl OrphanedWrites {
         }
     }
 
-    /// Applies committed entries and answers their waiters.
-    pub(in crate::group) fn apply_committed(&mut self, shared: &mut Shared, replica: &mut Replica) {
-        let commit = replica.commit;
-        self.apply_through(shared, replica, commit, Allowance::Whole);
-    }
-
-    /// The same for those through `through`, as far as the allowance goes.
+    /// Applies the entries through `through`, as far as the allowance goes, and answers their waiters.
     pub(in crate::group) fn apply_through(
         &mut self,
         shared: &mut Shared,

@@ -98,7 +98,7 @@ impl Cluster {
     }
 
     /// Handles the replicas' requests to the core; returns whether there were any.
-    pub(super) fn handle_control_requests(&mut self) -> bool {
+    pub(crate) fn handle_control_requests(&mut self) -> bool {
         let asks = core::mem::take(&mut self.stage.asks);
         for (caller, group, ask) in &asks {
             let Some(record) = self.core().group(*group) else { continue };

@@ -99,7 +99,7 @@ impl Expiry {
             || self.sweep.stage == Stage::Queued
             || replication.is_closing()
             || replica.state.is_mid_entry()
-            || replication.is_adopted();
+            || replication.is_taking_over(replica.applied.index);
         (!is_held).then(|| at.max(self.sweep.resumes_at))
     }
 
@@ -132,7 +132,7 @@ impl Expiry {
         len_max: usize,
     ) -> Result<(), LogFull> {
         let time = log.time();
-        if log.replication.is_closing() || log.state().is_mid_entry() || log.replication.is_adopted() {
+        if log.replication.is_closing() || log.state().is_mid_entry() || log.replication.is_taking_over(log.applied()) {
             return Ok(());
         }
         let is_in_flight = self.sweep.last > log.applied();

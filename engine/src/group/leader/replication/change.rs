@@ -86,8 +86,15 @@ impl Replication {
     }
 
     /// Switches to the change that the core has activated. Returns its configuration and its first entry.
-    pub(in crate::group) fn enter_change(&mut self) -> Option<(GroupConfig, LogIndex)> {
+    ///
+    /// A leader that serves in `before` goes on doing so: no other has led in between, so its state lacks no acknowledged write.
+    pub(in crate::group) fn enter_change(
+        &mut self,
+        before: &GroupConfig,
+        commit: LogIndex,
+    ) -> Option<(GroupConfig, LogIndex)> {
         let LiveChange { config, view, .. } = *self.change.take()?;
+        self.outgoing_epoch = self.served_epoch(before, commit);
         self.activate(view);
         self.peers.iter_mut().for_each(Peer::enter_next);
         Some((config, view))

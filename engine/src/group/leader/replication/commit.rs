@@ -1,7 +1,7 @@
 //! The commit rule: an entry is committed once W members hold it and the first entry of the leader's epoch.
 //!
 //! The leader's commit index passes such an entry only as it is applied. To all others, a leader that applies in slices is one whose
-//! acknowledgements are late.
+//! acknowledgements are late. A new leader thus passes its inherited entries one by one, and serves when it has passed them all.
 
 use super::{Replication, Status, Synced};
 use crate::base::ids::LogIndex;

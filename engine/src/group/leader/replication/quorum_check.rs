@@ -96,8 +96,12 @@ impl Replication {
     ) -> Option<Instant> {
         let third = settings.quorum_silence / 3;
         match self.quorum_check {
-            // Before it serves, it waits for more than acknowledgements.
-            QuorumCheck::Passed if !self.may_read(replica.commit) => None,
+            // Before it serves, it waits for more than acknowledgements. But without probes, a long backlog would make it look stuck.
+            QuorumCheck::Passed
+                if !self.may_read(replica.commit) && !self.is_applying_inherited(replica.applied.index) =>
+            {
+                None
+            }
             QuorumCheck::Passed => {
                 let since = self.waits_since()?;
                 if set.is_some_and(|set| set <= since.saturating_add(third)) {

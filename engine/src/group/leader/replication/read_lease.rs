@@ -8,7 +8,7 @@ use core::time::Duration;
 
 use super::change::LiveChange;
 use super::quorum_check::QuorumCheck;
-use super::{Network, Replication, Status};
+use super::{Network, Replication};
 use crate::base::ids::{LogIndex, NodeId};
 use crate::base::planted::{self, coherence, rule};
 use crate::base::time::{Instant, nanos};
@@ -258,10 +258,7 @@ impl Replication {
         if self.stuck().is_some() || self.own_fault.is_some() || self.is_closed() {
             return false;
         }
-        match self.status {
-            Status::Serving { view } => commit >= view || planted::is(planted::common::READ_BEFORE_VIEW),
-            Status::Adopted { .. } => planted::is(planted::common::READ_BEFORE_VIEW),
-        }
+        self.is_serving(commit) || planted::is(planted::common::READ_BEFORE_VIEW)
     }
 
     /// Whether it has been waiting out of contact for a full lease length, and until a probe would have begun. False while
