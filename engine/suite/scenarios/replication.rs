@@ -444,11 +444,8 @@ fn leaders_leave_each_other_room_in_the_log() {
     let mut cluster = fixed(3, 48, Config { log_bytes: 128 << 10, ..tiny() });
     let value = [b'v'; 700];
     let writes: Vec<Token> = (0..1_000).map(|n| cluster.set(format!("k{n}").as_bytes(), &value)).collect();
-    // A leader resends to a follower with a full log until commit notices have made room there, and those wait for a timer.
-    for _ in 0..10 {
-        cluster.tick(1);
-        (0..300).for_each(|_| _ = cluster.step());
-    }
+    // This would never end if a leader resent without pause to a follower whose log is full.
+    cluster.settle();
     cluster.run_for(2_000);
     let is_refused = |write: &&Token| matches!(cluster.end(**write), Some(End::Refused(Refusal::Overload { .. })));
     let refused = writes.iter().filter(is_refused).count();

@@ -27,7 +27,7 @@ mod steady;
 use crate::base::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::base::planted;
 use crate::base::scheduler::Scheduler;
-use crate::base::time::Instant;
+use crate::base::time::{Instant, earlier};
 use crate::config::{GroupConfig, LeaseLength, Settings};
 use crate::group::output::{OutputQueue, Stuck};
 use crate::group::reads::readers::{Coherence, Readers};
@@ -307,7 +307,7 @@ impl Replication {
         set: Option<Instant>,
     ) -> Option<Instant> {
         earliest([
-            earliest(self.peers.iter().map(|peer| peer.answers_by(settings.probe_after))),
+            earliest(self.peers.iter().map(|peer| earlier(peer.answers_by(settings.probe_after), peer.paused_until()))),
             self.ask_at,
             self.next_quorum_check(config, replica, settings, set),
             self.spread.next_alarm(),
@@ -355,6 +355,7 @@ impl Replicator<'_> {
         }
         let last = self.replica.log.last();
         for peer in &mut self.own.peers {
+            peer.resume_if_due(now);
             if peer.answers_by(net.settings().probe_after).is_some_and(|due| due <= now) {
                 let is_queued = net.settings().has_distant_peer()
                     && matches!(peer.progress, Progress::Replicate { .. })

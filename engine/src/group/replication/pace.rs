@@ -54,6 +54,7 @@ pub(crate) struct Pace {
     growth: usize,
     /// The quickest acknowledgement of an extra chunk, and when to forget it.
     quickest: (Duration, Instant),
+    resends_at_once: bool,
 }
 
 /// A group's wish for a step. The least goes first, and groups with equal wishes take turns.
@@ -96,6 +97,16 @@ pub(crate) struct ExtraChunk {
 }
 
 impl Pace {
+    /// Whether a leader pauses before it resends entries that a peer keeps dropping.
+    pub(crate) fn pauses_resends(&self) -> bool {
+        !self.resends_at_once
+    }
+
+    #[cfg(feature = "testing")]
+    pub(crate) fn resend_at_once(&mut self) {
+        self.resends_at_once = true;
+    }
+
     pub(crate) fn claim(&mut self, claim: Claim) {
         self.claims.insert(claim);
     }

@@ -11,6 +11,9 @@
 //! A peer that does not answer fills its window and is sent nothing more; after `probe_after` it is down to one empty
 //! append at a time. It never holds up the leader: what it misses leaves the log, and it gets a snapshot when it is back.
 //!
+//! A peer whose log is full drops entries and reports the gap, but answers probes. So if it reports the same gap again, its window
+//! closes for as long as that gap has lasted. Empty appends still renew the lease and carry the commit index, which can make room.
+//!
 //! # Time and units
 //! Times are on the leader's clock.
 
@@ -26,6 +29,9 @@ use crate::util::inline_queue::InlineQueue;
 
 /// How much longer than for other answers a leader waits for that to a chunk: with the defaults, as long as for a connection.
 pub(crate) const SNAPSHOT_TIMEOUT_FACTOR: u32 = 15;
+
+/// The shortest pause before entries are resent into the same gap.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// One other member of a group, as its leader sees it. The fields that every write touches come first.
 #[derive(Debug, Hash)]
@@ -49,6 +55,8 @@ pub(crate) struct Peer {
     pub(crate) compared: Compared,
     window: InlineQueue<(LogIndex, usize)>,
     window_bytes: usize,
+    /// Until when the window is closed.
+    paused_until: Option<Instant>,
     /// The commit index it was told last.
     pub(crate) sent_commit: LogIndex,
     /// When it last answered, or was first owed an answer.
@@ -72,6 +80,8 @@ pub(crate) struct Peer {
     renewals_known_by: Option<Incarnation>,
     /// While it is catching up: the end of the log when it was last sent as much as had been appended.
     pub(crate) level_at: LogIndex,
+    /// After which entry it has last reported a gap, and when it first did.
+    gap: Option<(LogIndex, Instant)>,
 }
 
 /// For which epoch an acknowledgement counts: the one it was sent in.
@@ -185,6 +195,8 @@ impl Peer {
             compared: Compared::default(),
             window: InlineQueue::with_capacity(64),
             window_bytes: 0,
+            paused_until: None,
+            gap: None,
         }
     }
 
@@ -208,7 +220,7 @@ impl Peer {
         if self.present != Some(incarnation) {
             self.matched = LogIndex(0);
         }
-        self.present = Some(incarnation);
+        (self.present, self.gap, self.paused_until) = (Some(incarnation), None, None);
         self.compared.begin(incarnation);
         self.resend_renewals();
         self.begin_probe(last.next(), now);
@@ -238,6 +250,30 @@ impl Peer {
         (self.sent_commit, self.sent_coherent) = (LogIndex(0), LogIndex(0));
         self.heard = now;
         self.clear_window();
+    }
+
+    /// Notes that it lacks entries that it was sent after `after`. Pauses them if resending has not helped.
+    pub(crate) fn record_gap(&mut self, after: LogIndex, now: Instant, pause_max: Duration) {
+        // Each append that was in flight reports the gap, and only the first finds no probe.
+        if matches!(self.progress, Progress::Probe { .. }) {
+            return;
+        }
+        match self.gap {
+            Some((known, since)) if known == after => {
+                self.paused_until = Some(now.saturating_add(now.since(since).max(PAUSE_MIN).min(pause_max)));
+            }
+            Some(_) | None => self.gap = Some((after, now)),
+        }
+    }
+
+    /// Returns until when it is sent no entries.
+    #[inline]
+    pub(crate) fn paused_until(&self) -> Option<Instant> {
+        self.paused_until
+    }
+
+    pub(crate) fn resume_if_due(&mut self, now: Instant) {
+        self.paused_until.take_if(|until| *until <= now);
     }
 
     /// Begins the count for a change: which incarnation will be a voter, if any.
@@ -373,7 +409,7 @@ impl Peer {
 
     /// Returns how many more bytes may be sent before an acknowledgement.
     pub(crate) fn window_left(&self, window_bytes: usize) -> usize {
-        window_bytes.saturating_sub(self.window_bytes)
+        if self.paused_until.is_some() { 0 } else { window_bytes.saturating_sub(self.window_bytes) }
     }
 
     /// Returns since when it has owed an answer to what it was sent.
@@ -409,6 +445,38 @@ impl Peer {
             Progress::Probe { is_sent, .. } => *is_sent,
             Progress::Replicate { .. } => !self.window.is_empty(),
             Progress::Snapshot(_) => true,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PAUSE_MAX: Duration = Duration::from_millis(8);
+
+    /// Has a peer report a gap for each of three appends, and then answer the probe. Returns how long it is paused.
+    fn drop_window(peer: &mut Peer, after: LogIndex, now: Instant) -> Duration {
+        for _ in 0..3 {
+            peer.record_gap(after, now, PAUSE_MAX);
+            peer.begin_probe(after.next(), now);
+        }
+        peer.on_ack(Tally::Current, after, now, now);
+        peer.paused_until().map_or(Duration::ZERO, |until| until.since(now))
+    }
+
+    #[test]
+    fn entries_are_resent_into_the_same_gap_after_growing_pauses() {
+        let (mut peer, mut now) = (Peer::new(NodeId(2)), Instant(0));
+        peer.progress = Progress::Replicate { next: LogIndex(20) };
+        for (after, pause_ms) in [(5, 0), (5, 1), (5, 1), (5, 2), (5, 4), (5, 8), (5, 8), (6, 0), (6, 1)] {
+            let pause = drop_window(&mut peer, LogIndex(after), now);
+            assert_eq!(pause, Duration::from_millis(pause_ms));
+            peer.resume_if_due(now);
+            assert_eq!(peer.window_left(100), if pause.is_zero() { 100 } else { 0 });
+            now = now.saturating_add(pause);
+            peer.resume_if_due(now);
+            assert_eq!(peer.window_left(100), 100);
         }
     }
 }

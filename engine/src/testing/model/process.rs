@@ -245,6 +245,8 @@ impl Processes {
         engine.set_containing(false);
         // A timed round is a lease request, which `Bounds::renewals` explores. It would keep the first write from being lazy.
         engine.shared_mut().quorums.timer.finish(Instant(u64::MAX));
+        // A pause only delays messages, which the model does anyway.
+        engine.shared_mut().pace.resend_at_once();
         engine
     }
 

@@ -209,7 +209,7 @@ impl Replicator<'_> {
 /// Returns how good a prompt follower a peer is; 0 if a commit must not rely on it.
 #[inline]
 fn score(net: &impl Network, now: Instant, peer: &Peer) -> u64 {
-    let is_ready = is_replicating_voter(peer) && !net.is_busy(peer.node);
+    let is_ready = is_replicating_voter(peer) && !net.is_busy(peer.node) && peer.paused_until().is_none();
     if is_ready { net.fanout().score(peer.node, peer.owes_since(), now) } else { 0 }
 }
 

@@ -189,6 +189,9 @@ impl Replicator<'_> {
             // It answers an earlier append. Each new start would cause more such answers.
             return;
         }
+        if mismatch.hint != Mismatch::COPY && net.pace().pauses_resends() {
+            peer.record_gap(mismatch.hint, now, net.settings().probe_after);
+        }
         if mismatch.stream != StreamId::LIVE {
             return peer.begin_probe(last.next(), now);
         }
