@@ -27,7 +27,7 @@ mod steady;
 use crate::base::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::base::planted;
 use crate::base::scheduler::Scheduler;
-use crate::base::time::Instant;
+use crate::base::time::{Instant, earlier};
 use crate::config::{GroupConfig, LeaseLength, Settings};
 use crate::group::output::{OutputQueue, Stuck};
 use crate::group::reads::readers::{Coherence, Readers};
@@ -94,6 +94,8 @@ pub(in crate::group) struct Replication {
     ask_at: Option<Instant>,
     /// See [`Replication::renew_again`].
     renew_from: Instant,
+    /// The epoch in which it goes on serving after a change, until it has applied the first entry of that change.
+    outgoing_epoch: Option<Epoch>,
 }
 
 /// The last entry and the last renewal that a leader's write-ahead log has, in its ring or synced.
@@ -144,6 +146,7 @@ impl Replication {
             learners: Vec::new(),
             ask_at: None,
             renew_from: Instant(0),
+            outgoing_epoch: None,
         }
     }
 
@@ -174,9 +177,19 @@ impl Replication {
         matches!(self.dispute, Dispute::Undecided).then_some(Stuck::Undecided)
     }
 
-    /// Whether its epoch is active, and its first entry committed.
+    /// Whether its epoch is active, and it has committed its first entry of that epoch or of the one that it was serving in.
     pub(in crate::group) fn is_serving(&self, commit: LogIndex) -> bool {
-        matches!(self.status, Status::Serving { view } if commit >= view)
+        matches!(self.status, Status::Serving { view } if commit >= view || self.outgoing_epoch.is_some())
+    }
+
+    /// Returns the epoch in which it serves, if it does.
+    pub(in crate::group) fn served_epoch(&self, config: &GroupConfig, commit: LogIndex) -> Option<Epoch> {
+        self.is_serving(commit).then(|| self.outgoing_epoch.unwrap_or(config.epoch))
+    }
+
+    /// Records that the first entry of the active epoch is applied.
+    pub(in crate::group) fn on_view_applied(&mut self) {
+        self.outgoing_epoch = None;
     }
 
     /// Whether it has appended the last entry of the group.
@@ -254,10 +267,16 @@ impl Replication {
         self.change.as_ref().map_or(config.epoch, |change| change.config.epoch)
     }
 
-    /// Whether it has taken over, and its epoch is not active yet.
+    /// Whether it has taken over, and its epoch is not active yet or it has inherited entries to apply.
     #[inline(always)]
-    pub(in crate::group) fn is_adopted(&self) -> bool {
-        matches!(self.status, Status::Adopted { .. })
+    pub(in crate::group) fn is_taking_over(&self, applied: LogIndex) -> bool {
+        matches!(self.status, Status::Adopted { .. }) || self.is_applying_inherited(applied)
+    }
+
+    /// Whether its epoch is active, and its state still lacks entries of earlier leaders.
+    #[inline(always)]
+    fn is_applying_inherited(&self, applied: LogIndex) -> bool {
+        matches!(self.status, Status::Serving { view } if applied.next() < view && self.outgoing_epoch.is_none())
     }
 
     /// Whether the end of this turn renews the read lease.
@@ -288,7 +307,7 @@ impl Replication {
         set: Option<Instant>,
     ) -> Option<Instant> {
         earliest([
-            earliest(self.peers.iter().map(|peer| peer.answers_by(settings.probe_after))),
+            earliest(self.peers.iter().map(|peer| earlier(peer.answers_by(settings.probe_after), peer.paused_until()))),
             self.ask_at,
             self.next_quorum_check(config, replica, settings, set),
             self.spread.next_alarm(),
@@ -336,6 +355,7 @@ impl Replicator<'_> {
         }
         let last = self.replica.log.last();
         for peer in &mut self.own.peers {
+            peer.resume_if_due(now);
             if peer.answers_by(net.settings().probe_after).is_some_and(|due| due <= now) {
                 let is_queued = net.settings().has_distant_peer()
                     && matches!(peer.progress, Progress::Replicate { .. })
