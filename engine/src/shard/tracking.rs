@@ -22,9 +22,11 @@
 //! when its connection closes, after at most 3 s of silence.
 //!
 //! # Bounds
-//! Each CPU tracks [`BYTES_MAX`] of keys and readers, then evicts keys by invalidating them. A client is disconnected
+//! Beyond its [limit](Tracker::set_limit), the [`table`] evicts keys by invalidating them. A client is disconnected
 //! when its output buffer is full. More than [`QUEUED_MAX`] invalidations that wait for replies collapse into one for
 //! all keys. A script that has missed more than [`WATCHED_CHANGES_MAX`] changes has its keys invalidated at once.
+
+mod table;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -32,13 +34,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::Changed;
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
 use crate::base::planted;
+use crate::base::scheduler::Budget;
 use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::Instant;
+use table::{KEY_OVERHEAD_BYTES, Reader, Table};
 
-/// Memory limit of one CPU's tracking table.
-const BYTES_MAX: usize = 128 << 20;
-/// Approximate overhead per tracked key.
-const KEY_OVERHEAD_BYTES: usize = 128;
+/// A short key that is added to a full table evicts at most so many others. [`Tracker::reclaim`] does the rest.
+const EVICTED_PER_READ: usize = 8;
 /// Minimum delay between a reply and its invalidation. Some clients, such as redis-rs 1.8, lose an invalidation that
 /// arrives before they have cached the reply.
 const CACHED_WITHIN: Duration = Duration::from_millis(5);
@@ -52,9 +54,8 @@ const ANNOUNCED_MAX: usize = 64;
 /// The tracked keys and pending invalidations of one CPU. `C` names a connection.
 #[derive(Debug)]
 pub struct Tracker<C> {
-    /// The readers of each key, including reads in flight. Indexed by slot, since bulk changes affect whole slots.
-    slots: BTreeMap<Slot, Keys<C>>,
-    bytes: usize,
+    /// The readers of each key, including reads in flight.
+    table: Table<C>,
     broadcasts: Vec<Broadcast<C>>,
     /// Invalidations to send, in order.
     due: BTreeMap<C, Vec<Invalidation>>,
@@ -121,21 +122,6 @@ struct WatchedChange {
     at: (GroupId, EntryId),
 }
 
-type Keys<C> = BTreeMap<Vec<u8>, Vec<Reader<C>>>;
-
-/// A client and one key.
-#[derive(Clone, Copy, Debug)]
-struct Reader<C> {
-    conn: C,
-    in_flight: u32,
-    /// The last entry observed by its oldest cached answer, if it has one.
-    seen: Option<LogIndex>,
-    /// When the last reply with the key was written.
-    read_at: Instant,
-    /// The last entry that has changed the key while it was being read.
-    changed: Option<(GroupId, EntryId)>,
-}
-
 impl<C> Reader<C> {
     /// Returns by when the client will have cached its last reply, unless that is past.
     fn uncached_until(&self, now: Instant) -> Option<Instant> {
@@ -163,8 +149,8 @@ impl Invalidation {
 
 impl<C> Default for Tracker<C> {
     fn default() -> Self {
-        let (slots, bytes, broadcasts, due, delayed, unsent, watches, clock) = Default::default();
-        Self { slots, bytes, broadcasts, due, delayed, unsent, watches, clock }
+        let (table, broadcasts, due, delayed, unsent, watches, clock) = Default::default();
+        Self { table, broadcasts, due, delayed, unsent, watches, clock }
     }
 }
 
@@ -175,8 +161,20 @@ impl<C: Copy + Ord> Tracker<C> {
         self.broadcasts.extend(prefixes.map(|prefixes| Broadcast { conn, prefixes, announced: VecDeque::new() }));
     }
 
-    /// Ends tracking for a connection.
+    /// Limits the memory of the tracked keys, to between 256 KiB and the default of 128 MiB. [`Tracker::reclaim`] evicts any excess.
+    pub fn set_limit(&mut self, bytes: usize) {
+        self.table.set_limit(bytes);
+    }
+
+    /// Ends tracking for all connections. [`Tracker::reclaim`] frees their keys.
+    pub fn forget_all(&mut self) {
+        *self = Self { table: core::mem::take(&mut self.table), ..Self::default() };
+        self.table.forget_all();
+    }
+
+    /// Ends tracking for a connection. [`Tracker::reclaim`] frees its keys.
     pub fn forget(&mut self, conn: C) {
+        self.table.forget(conn);
         self.set_prefixes(conn, None);
         self.due.remove(&conn);
         if self.unsent.remove(&conn).is_some() {
@@ -215,8 +213,7 @@ impl<C: Copy + Ord> Tracker<C> {
         }
         for key in keys {
             let Some(at) = unseen.get(&Some(key.as_slice())).or(unseen.get(&None)) else { continue };
-            let readers = self.slots.get_mut(&slot).and_then(|keys| keys.get_mut(key)).into_iter().flatten();
-            for reader in readers.filter(|reader| reader.conn == conn) {
+            if let Some(reader) = self.table.find(key, conn) {
                 reader.changed = reader.changed.filter(|(_, id)| id.index > at.1.index).or(Some(*at));
             }
         }
@@ -234,23 +231,17 @@ impl<C: Copy + Ord> Tracker<C> {
 
     /// Starts tracking a key that is about to be read.
     pub fn begin_read(&mut self, conn: C, key: &[u8], is_open: impl Fn(C) -> bool) {
-        if let Some(reader) = self.find(key, conn) {
+        if let Some(reader) = self.table.find(key, conn) {
             reader.in_flight += 1;
             return;
         }
-        while self.bytes >= BYTES_MAX
-            && let Some(evicted) = self.slots.values().flat_map(Keys::keys).next().cloned()
-        {
-            for reader in self.take(&evicted) {
-                self.queue(reader.conn, &evicted, None, None);
+        self.table.add(conn, key, &is_open);
+        for _ in 0..EVICTED_PER_READ + key.len() / KEY_OVERHEAD_BYTES {
+            if !self.table.must_evict() {
+                break;
             }
+            self.evict(&is_open);
         }
-        let mut readers = self.take(key);
-        if readers.len() == readers.capacity() {
-            readers.retain(|reader| is_open(reader.conn));
-        }
-        readers.push(Reader { conn, in_flight: 1, seen: None, read_at: Instant(0), changed: None });
-        self.put(key, readers);
     }
 
     /// Records that the reply to a read was written, which has `seen` an entry unless it failed. `is_followed`: this node
@@ -258,7 +249,7 @@ impl<C: Copy + Ord> Tracker<C> {
     pub fn end_read(&mut self, now: Instant, (conn, key): (C, &[u8]), seen: Option<LogIndex>, is_followed: bool) {
         let mut changed = None;
         // Otherwise the key was evicted meanwhile.
-        if let Some(reader) = self.find(key, conn) {
+        if let Some(reader) = self.table.find(key, conn) {
             (reader.in_flight, reader.read_at) = (reader.in_flight.saturating_sub(1), now);
             reader.seen = reader.seen.into_iter().chain(seen).min();
             changed =
@@ -266,7 +257,7 @@ impl<C: Copy + Ord> Tracker<C> {
             if is_followed && changed.is_none() {
                 return;
             }
-            self.remove_reader(key, conn);
+            self.table.remove_reader(key, conn);
         }
         self.queue(conn, key, changed, Some(now.saturating_add(CACHED_WITHIN)));
     }
@@ -286,7 +277,7 @@ impl<C: Copy + Ord> Tracker<C> {
         } else if let Some(key) = write.key {
             out.extend(self.drop_own_copy(now, conn, key, write).then(|| Invalidation::of(key, write.at)));
         } else {
-            let tracked = self.slots.range(write.slots.first..=write.slots.last).flat_map(|(_, keys)| keys);
+            let tracked = self.table.range(write.slots);
             let read = tracked.filter(|(_, readers)| readers.iter().any(|reader| reader.conn == conn));
             let unsent = self.unsent.get(&conn).into_iter().flat_map(BTreeMap::keys);
             let unsent = unsent.filter(|key| write.slots.contains(slot_of(key)));
@@ -312,7 +303,7 @@ impl<C: Copy + Ord> Tracker<C> {
         } else if let Some(key) = changed.key {
             self.invalidate(now, key, changed.at, &is_exempt);
         } else {
-            let keys = self.slots.range(changed.slots.first..=changed.slots.last).flat_map(|(_, keys)| keys.keys());
+            let keys = self.table.range(changed.slots).map(|(key, _)| key);
             for key in keys.cloned().collect::<Vec<_>>() {
                 self.invalidate(now, &key, changed.at, &is_exempt);
             }
@@ -365,8 +356,35 @@ impl<C: Copy + Ord> Tracker<C> {
         self.delayed.front().map(|(at, ..)| *at)
     }
 
+    /// Whether [`Tracker::reclaim`] has work to do.
+    #[inline]
+    #[must_use]
+    pub fn has_excess(&self) -> bool {
+        self.table.is_sweeping() || self.table.must_evict()
+    }
+
+    /// Frees the keys of connections that no longer track any, and then evicts what exceeds the limit, while the budget lasts.
+    pub fn reclaim(&mut self, budget: &mut Budget, is_tracking: impl Fn(C) -> bool) {
+        while self.has_excess() {
+            let bytes =
+                if self.table.is_sweeping() { self.table.sweep_next(&is_tracking) } else { self.evict(&is_tracking) };
+            if !budget.spend_bytes(bytes) {
+                return;
+            }
+        }
+    }
+
+    /// Takes a step of eviction. Returns about how many bytes it has queued.
+    fn evict(&mut self, is_open: impl Fn(C) -> bool) -> usize {
+        let Some((key, readers)) = self.table.evict_next(is_open) else { return 0 };
+        for reader in &readers {
+            self.queue(reader.conn, &key, None, Some(reader.read_at.saturating_add(CACHED_WITHIN)));
+        }
+        readers.len() * 2 * (KEY_OVERHEAD_BYTES + key.len())
+    }
+
     fn invalidate(&mut self, now: Instant, key: &[u8], at: (GroupId, EntryId), is_exempt: impl Fn(C) -> bool) {
-        let mut readers = self.take(key);
+        let mut readers = self.table.take(key);
         readers.retain_mut(|reader| {
             if reader.seen.is_some_and(|seen| at.1.index <= seen) {
                 return true;
@@ -385,13 +403,13 @@ impl<C: Copy + Ord> Tracker<C> {
             }
             is_reading
         });
-        self.put(key, readers);
+        self.table.put(key, readers);
     }
 
     /// Returns whether a client may cache a value of `key` from before its own write.
     fn drop_own_copy(&mut self, now: Instant, conn: C, key: &[u8], write: &OwnWrite<'_>) -> bool {
         let is_unsent = self.unsent.get(&conn).is_some_and(|keys| keys.contains_key(key));
-        let Some(reader) = self.find(key, conn) else { return is_unsent };
+        let Some(reader) = self.table.find(key, conn) else { return is_unsent };
         let is_old = reader.seen.is_some_and(|seen| write.at.is_none_or(|(_, id)| seen < id.index));
         if !write.is_next {
             // The earlier replies may include reads of the key. They may also block, so the log invalidates it as usual.
@@ -402,7 +420,7 @@ impl<C: Copy + Ord> Tracker<C> {
         reader.seen = None;
         let (repeat_at, is_reading) = (reader.uncached_until(now), reader.in_flight > 0);
         if !is_reading {
-            self.remove_reader(key, conn);
+            self.table.remove_reader(key, conn);
         }
         if repeat_at.is_some() {
             self.queue(conn, key, write.at, repeat_at);
@@ -431,38 +449,6 @@ impl<C: Copy + Ord> Tracker<C> {
             self.unsent.remove(&conn);
         }
     }
-
-    fn remove_reader(&mut self, key: &[u8], conn: C) {
-        let mut readers = self.take(key);
-        readers.retain(|reader| reader.conn != conn);
-        self.put(key, readers);
-    }
-
-    fn find(&mut self, key: &[u8], conn: C) -> Option<&mut Reader<C>> {
-        self.slots.get_mut(&slot_of(key))?.get_mut(key)?.iter_mut().find(|reader| reader.conn == conn)
-    }
-
-    fn take(&mut self, key: &[u8]) -> Vec<Reader<C>> {
-        let slot = slot_of(key);
-        let Some(readers) = self.slots.get_mut(&slot).and_then(|keys| keys.remove(key)) else { return Vec::new() };
-        if self.slots[&slot].is_empty() {
-            self.slots.remove(&slot);
-        }
-        self.bytes -= bytes_of(key, &readers);
-        readers
-    }
-
-    fn put(&mut self, key: &[u8], readers: Vec<Reader<C>>) {
-        if !readers.is_empty() {
-            self.bytes += bytes_of(key, &readers);
-            self.slots.entry(slot_of(key)).or_default().insert(key.to_vec(), readers);
-        }
-    }
-}
-
-/// Allows for the list's growth by doubling.
-fn bytes_of<C>(key: &[u8], readers: &[Reader<C>]) -> usize {
-    KEY_OVERHEAD_BYTES + key.len() + 2 * size_of_val(readers)
 }
 
 #[cfg(test)]
@@ -557,5 +543,82 @@ mod tests {
         let many = [&["{t}a"][..], &["{t}c"; WATCHED_CHANGES_MAX]].concat();
         assert_eq!(invalidated(&many, 0), [b"{t}a", b"{t}b"]);
         assert!(invalidated(&many, 1).is_empty());
+    }
+
+    fn read_keys(tracker: &mut Tracker<u8>, conn: u8, count: usize) {
+        for key in (0..count).map(|number| format!("{conn}:{number}").into_bytes()) {
+            tracker.begin_read(conn, &key, |_| true);
+            tracker.end_read(Instant(0), (conn, &key), Some(LogIndex(1)), true);
+        }
+    }
+
+    /// Returns how many slices of 100 steps it takes.
+    fn reclaim_all(tracker: &mut Tracker<u8>, is_tracking: impl Fn(u8) -> bool) -> usize {
+        let mut count = 0;
+        while tracker.has_excess() {
+            tracker.reclaim(&mut Budget::of_steps(100), &is_tracking);
+            count += 1;
+            assert!(count < 1_000, "it does not end");
+        }
+        count
+    }
+
+    #[test]
+    fn the_keys_of_closed_connections_are_freed_in_slices() {
+        let mut tracker = with_reader();
+        let bytes = tracker.table.bytes();
+        tracker.begin_read(2, b"k", |_| true);
+        for conn in [2, 3] {
+            read_keys(&mut tracker, conn, 2_000);
+            tracker.forget(conn);
+        }
+        assert!(reclaim_all(&mut tracker, |conn| conn == 1) >= 40);
+        assert_eq!(tracker.table.bytes(), bytes);
+        assert_eq!(count_from_log(&mut tracker, &change("k", 2)), 1);
+
+        read_keys(&mut tracker, 1, 2_000);
+        tracker.forget_all();
+        assert!(reclaim_all(&mut tracker, |_| false) >= 20);
+        assert_eq!((tracker.table.bytes(), tracker.wake_at()), (0, None));
+    }
+
+    #[test]
+    fn a_connection_with_few_keys_starts_no_sweep() {
+        let mut tracker = Tracker::default();
+        read_keys(&mut tracker, 1, 2_000);
+        read_keys(&mut tracker, 2, 10);
+        tracker.forget(2);
+        assert!(!tracker.has_excess());
+    }
+
+    #[test]
+    fn a_table_shrinks_to_its_limit_and_invalidates_every_key_that_it_drops() {
+        const LIMIT: usize = 300 << 10;
+        let mut tracker = Tracker::default();
+        read_keys(&mut tracker, 1, 3_000);
+        tracker.set_limit(LIMIT);
+        assert!(reclaim_all(&mut tracker, |_| true) >= 20);
+        assert!((LIMIT - 1024..=LIMIT).contains(&tracker.table.bytes()));
+        read_keys(&mut tracker, 2, 3_000);
+        assert!(tracker.table.bytes() <= LIMIT);
+
+        assert!(tracker.take_due(Instant(1), |_| Some(0)).is_empty(), "the replies may not be cached yet");
+        let due = tracker.take_due(LATER, |_| Some(0));
+        let mut keys: BTreeSet<_> = due.into_iter().flat_map(|(_, due)| due).filter_map(|one| one.key).collect();
+        let all = SlotRange { first: Slot(0), last: Slot(16_383) };
+        keys.extend(tracker.table.range(all).map(|(key, _)| key.clone()));
+        assert_eq!(keys.len(), 6_000);
+    }
+
+    #[test]
+    fn eviction_spares_reads_in_flight_and_ends_if_only_those_are_left() {
+        let mut tracker = Tracker::default();
+        (0..1_000).for_each(|number| tracker.begin_read(1, format!("{number}").as_bytes(), |_| true));
+        tracker.set_limit(0);
+        assert!(reclaim_all(&mut tracker, |_| true) > 0);
+        assert_eq!(count_from_log(&mut tracker, &change("7", 2)), 0);
+        tracker.begin_read(1, b"7", |_| true);
+        [1, 2].into_iter().for_each(|seen| tracker.end_read(Instant(0), (1, b"7"), Some(LogIndex(seen)), true));
+        assert_eq!(tracker.take_due(LATER, |_| Some(0)).len(), 1, "the first answer is stale");
     }
 }

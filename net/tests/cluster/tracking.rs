@@ -281,3 +281,19 @@ fn keys_are_invalidated_when_their_leader_is_lost() {
     assert_eq!(writer.ask(&["SET", "k", "3"]), Reply::ok());
     assert_eq!(tracker.receive(), changed(&["k"]));
 }
+
+/// Nothing is written, so only eviction invalidates a key. These keys take a quarter of the table's limit without `resident_max`.
+#[test]
+fn tracked_keys_are_evicted_before_they_fill_the_node() {
+    let shape = Shape::one().set_text("node", "memory_max", "16 MiB").set_text("node", "log_memory", "16 MiB");
+    let cluster = Cluster::start(&shape.set_text("node", "resident_max", "128 MiB"));
+    let mut reader = tracker(&cluster, 1, &[]);
+    let is_evicted = (0..100).any(|batch| {
+        let keys: Vec<String> = (0..1_000).map(|number| format!("{batch:050}:{number}")).collect();
+        let replies = reader.pipeline(keys.iter().map(|key| vec!["GET", key.as_str()]));
+        replies.iter().any(|reply| matches!(reply, Reply::Push(_)))
+    });
+    assert!(is_evicted);
+    drop(reader);
+    wait_for_reply(&mut cluster.connect(1), "SET k v", &Reply::ok());
+}

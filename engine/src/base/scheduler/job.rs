@@ -73,6 +73,8 @@ jobs! {
     Scrub = "scrub",
     /// Reading changes for the database sink, and loading rows.
     Sink = "sink",
+    /// Freeing and evicting the keys of tracking clients.
+    Tracking = "tracking",
     /// Releasing the read-through keys that the database has stored.
     Unpinning = "unpinning",
     /// Exchanging version vectors.

@@ -33,6 +33,8 @@ pub(super) enum Row {
     Shard,
     /// The garbage of ended scripts.
     Interpreters,
+    /// Tracked keys of closed connections, or beyond the limit.
+    Tracking,
     Subscriptions,
     Sink,
     Feeds,
@@ -60,6 +62,7 @@ impl Row {
         visit(Self::Reads);
         visit(Self::Watches);
         visit(Self::Shard);
+        visit(Self::Tracking);
         visit(Self::Subscriptions);
         visit(Self::Sink);
         visit(Self::Feeds);
@@ -88,6 +91,7 @@ impl Row {
             Self::Shard if cpu.shard.has_work() => NOW,
             Self::Shard => cpu.shard.wake_at(),
             Self::Interpreters => now_if(script::has_garbage()),
+            Self::Tracking => now_if(front.subscriptions.has_tracking_excess()),
             Self::Subscriptions => front.subscriptions.wake_at(maintenance_at),
             Self::Sink => cpu.database.as_ref().and_then(Database::wake_at),
             Self::Feeds => now_if(front.subscriptions.feeds.has_due()),
@@ -126,6 +130,7 @@ impl Row {
             }
             Self::Shard => run_shard(cpu, has_worked),
             Self::Interpreters => script::has_garbage() && collect_script_garbage(cpu),
+            Self::Tracking => self.wake_at(cpu).is_some() && reclaim_tracking(cpu),
             Self::Subscriptions => {
                 notify_subscribers(cpu);
                 false
@@ -184,6 +189,12 @@ fn collect_script_garbage(cpu: &mut Cpu) -> bool {
         script::collect_garbage(scheduler.budget());
         scheduler.leave(slice);
     }
+    true
+}
+
+/// Returns `true`.
+fn reclaim_tracking(Cpu { shard, front, .. }: &mut Cpu) -> bool {
+    front.subscriptions.reclaim_tracking(&front.conns, shard.scheduler());
     true
 }
 

@@ -22,6 +22,8 @@ const IDLE_AFTER: Duration = Duration::from_secs(1);
 const CROWDED_REVIEW_EVERY: Duration = Duration::from_millis(5);
 /// How long eviction waits for the buffers of closed clients, who may keep coming back.
 const DEFERRAL_MAX: Duration = Duration::from_secs(3);
+/// Tracked keys may take as much as the buffers of clients, and this fraction of that while the node is full.
+const TRACKING_WHEN_FULL: u64 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
@@ -37,7 +39,7 @@ pub(super) struct Upkeep {
 }
 
 impl Upkeep {
-    pub(super) fn maintain(&mut self, engine: &mut Engine, Front { env, conns, .. }: &mut Front) {
+    pub(super) fn maintain(&mut self, engine: &mut Engine, Front { env, conns, subscriptions, .. }: &mut Front) {
         let (view, cpus) = (&env.shared.memory, u64::from(env.facts.cpu_count));
         if engine.is_installing_snapshot() {
             view.record_catching_up(env.now);
@@ -49,6 +51,10 @@ impl Upkeep {
         });
         self.review_clients(env, conns, own);
         if let Some(mut own) = own {
+            if let Some(allowance) = view.allowance_bytes() {
+                let divisor = if own.room_bytes == 0 { TRACKING_WHEN_FULL } else { 1 };
+                subscriptions.limit_tracking(allowance / cpus / divisor);
+            }
             if self.record_excess(env.now, own.excess_bytes) && view.awaits_purge(env.now) {
                 own.excess_bytes = 0;
             }

@@ -19,6 +19,7 @@ use std::time::Duration;
 use quorate_engine::feed::Contacts;
 use quorate_engine::machine::command::Command;
 use quorate_engine::router::RoutingTable;
+use quorate_engine::scheduler::{Backlog, Job, Scheduler};
 use quorate_engine::serving::{Changed, Invalidation, Position, Tracker};
 use quorate_engine::time::Instant;
 use quorate_engine::topology::Relays;
@@ -69,7 +70,7 @@ impl Subscriptions {
         if is_wanted != shard.is_following() {
             shard.follow_changes(is_wanted);
             if !is_wanted {
-                self.tracker = Tracker::default();
+                self.tracker.forget_all();
             }
         }
     }
@@ -143,6 +144,26 @@ impl Subscriptions {
             let (seen, is_followed) =
                 (at.map(|(_, index)| index), at.is_none_or(|(group, _)| env.shared.is_followed(group)));
             keys.iter().for_each(|key| self.tracker.end_read(env.now, (conn, key), seen, is_followed));
+        }
+    }
+
+    /// Limits the memory of the tracked keys.
+    pub(super) fn limit_tracking(&mut self, bytes: u64) {
+        self.tracker.set_limit(usize::try_from(bytes).unwrap_or(usize::MAX));
+    }
+
+    /// Whether [`Self::reclaim_tracking`] has work to do.
+    #[inline]
+    pub(super) fn has_tracking_excess(&self) -> bool {
+        self.tracker.has_excess()
+    }
+
+    /// Takes a slice of freeing tracked keys, if the scheduler grants one. The job must keep up with the reads.
+    #[cold]
+    pub(super) fn reclaim_tracking(&mut self, conns: &Connections, scheduler: &mut Scheduler) {
+        if let Some(slice) = scheduler.try_enter(Job::Tracking, Backlog::FULL) {
+            self.tracker.reclaim(scheduler.budget(), |conn| conns.resp(conn).is_some_and(|resp| resp.is_tracking));
+            scheduler.leave(slice);
         }
     }
 
