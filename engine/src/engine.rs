@@ -55,6 +55,7 @@ mod construction;
 mod containment;
 mod content;
 mod copies;
+mod copy_memory;
 mod cutover;
 mod deferred;
 #[cfg(feature = "embed")]
@@ -98,6 +99,7 @@ pub use crate::group::ContainedPanic;
 pub use crate::group::LogReadError;
 pub use crate::protocol::load::{CpuLoad, GroupLoad};
 use alarms::Alarms;
+use copy_memory::CopyMemory;
 use cutover::Retired;
 use deferred::Deferred;
 pub use load::LoadSample;
@@ -148,6 +150,7 @@ pub struct Engine {
     retired: FlatMap<GroupId, Retired>,
     dirty: Vec<usize>,
     alarms: Alarms,
+    copy_memory: CopyMemory,
     /// By position: the last entry whose key was prefetched.
     prefetched: Vec<LogIndex>,
     /// By position: `false` only if the replica is not stuck. Forwarding a request then need not touch its group.
@@ -265,6 +268,7 @@ impl Engine {
         while let Some(position) = self.pop_dirty(now) {
             self.guard_routine(position, |group, shared| group.end_turn(shared, now, allowance));
             self.groups[position].take_garbage(&mut self.shared.garbage);
+            self.groups[position].attach_ledger(self.copy_memory.ledger());
             self.shared.outboxes.end_turn(&mut self.groups, position);
             self.set_alarm(position);
             if self.shared.links.is_paused() && self.groups[position].leads() {
@@ -315,6 +319,7 @@ impl Engine {
     pub fn has_work(&self) -> bool {
         !self.dirty.is_empty()
             || !self.shared.garbage.is_empty()
+            || self.has_cache_excess()
             || self.has_due_sweep()
             || self.shared.pace.has_work(&self.shared.settings)
             || !self.shared.outputs.is_empty()
@@ -585,8 +590,14 @@ impl Engine {
         if !self.shared.sweeps.is_empty() {
             self.sweep(now);
         }
+        if !self.copy_memory.is_empty() {
+            self.review_copies(now);
+        }
         if !self.shared.garbage.is_empty() {
             self.free_garbage();
+        }
+        if self.has_cache_excess() {
+            self.shrink_cache();
         }
         self.shared.backups.expire(now);
         self.scrub(now);

@@ -67,6 +67,7 @@ impl Engine {
             retired: FlatMap::new(),
             dirty: Vec::with_capacity(groups.len()),
             alarms: Alarms::new(groups.len()),
+            copy_memory: Default::default(),
             prefetched: vec![LogIndex(0); groups.len()],
             may_be_stuck: vec![true; groups.len()],
             needs_review: vec![true; groups.len()],

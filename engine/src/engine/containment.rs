@@ -130,7 +130,7 @@ impl Engine {
         let shared = &mut self.shared;
         shared.waiting.reset_counts();
         (shared.reserved_bytes, shared.used_bytes, shared.memory.snapshot_count) = (0, 0, 0);
-        shared.used_bytes += shared.eviction.metadata_bytes;
+        shared.used_bytes += shared.eviction.metadata_bytes + self.copy_memory.counted_bytes();
         self.groups.iter().for_each(|group| group.add_counts(shared));
         self.panics.push(self.groups[position].on_panic(shared, trigger));
         self.mark_dirty(position);

@@ -46,6 +46,7 @@ impl Engine {
             retired: _,
             dirty,
             alarms,
+            copy_memory: _,
             scrub: _,
             sweep_pause,
             prefetched: _,

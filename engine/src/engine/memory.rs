@@ -8,6 +8,7 @@ use super::Engine;
 use crate::base::ids::NodeId;
 use crate::base::scheduler::{Backlog, Job};
 use crate::base::time::Instant;
+use crate::group::cache::Cache;
 use crate::machine::keys::kv::Relocation;
 use crate::protocol::memory::Pressure;
 
@@ -47,8 +48,24 @@ impl Engine {
         } else if let Some(own) = pressure {
             let kept_bytes = self.shared.memory.review_large(own, self.shared.pool.large_bytes());
             while self.shared.pool.large_bytes() > kept_bytes && self.release_toward_large() {}
+            self.cache.iter_mut().for_each(|cache| cache.set_pressure(own));
         }
         self.shared.memory.record(node, pressure, self.shared.used_bytes);
+    }
+
+    /// Whether the cache holds more than this node has room for.
+    #[inline]
+    pub(super) fn has_cache_excess(&self) -> bool {
+        self.cache.as_ref().is_some_and(Cache::has_excess)
+    }
+
+    #[cold]
+    pub(super) fn shrink_cache(&mut self) {
+        let scheduler = &mut self.shared.scheduler;
+        if let Some(slice) = scheduler.try_enter(Job::Eviction, Backlog::FULL) {
+            self.cache.iter_mut().for_each(|cache| cache.shrink(scheduler.budget()));
+            scheduler.leave(slice);
+        }
     }
 
     /// Returns how many bytes the leaders of this CPU should free now.

@@ -20,7 +20,7 @@
 //! The node's monotonic clock. Leases work as for followers.
 //!
 //! # Bounds
-//! `cache_bytes` for all groups of the CPU: see [`copies`].
+//! `cache_bytes` for all groups of the CPU, or less while the node is short of resident memory: see [`copies`].
 //!
 //! # Source
 //! `docs/replication.md`, "Coherent reads".
@@ -32,6 +32,7 @@ use std::collections::VecDeque;
 
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, ReplicaId};
 use crate::base::planted;
+use crate::base::scheduler::Budget;
 use crate::base::time::Instant;
 use crate::config::{GroupConfig, Settings};
 use crate::group::output::{OutputQueue, SmallMessage};
@@ -39,6 +40,7 @@ use crate::group::replication::reading::Reading;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::read_through::is_read_through_error;
+use crate::protocol::memory::Pressure;
 use crate::protocol::message::{Coherent, Seen, Touched};
 use crate::util::flat::FlatMap;
 
@@ -87,6 +89,20 @@ impl Cache {
     /// Returns how many bytes are in use.
     pub(crate) fn bytes(&self) -> usize {
         self.copies.bytes()
+    }
+
+    /// Takes this CPU's share of its node's report.
+    pub(crate) fn set_pressure(&mut self, pressure: Pressure) {
+        self.copies.set_pressure(pressure);
+    }
+
+    #[inline]
+    pub(crate) fn has_excess(&self) -> bool {
+        self.copies.has_excess()
+    }
+
+    pub(crate) fn shrink(&mut self, budget: &mut Budget) {
+        self.copies.shrink(budget);
     }
 
     /// Starts following a group's leader. `asked` is this node's last lease request as a replica of the group. A lease

@@ -9,6 +9,7 @@ use crate::base::ids::NodeId;
 use crate::base::planted;
 use crate::base::scheduler::Budget;
 use crate::base::time::Instant;
+use crate::machine::keys::copy_ledger::CopyLedger;
 use crate::machine::keys::kv::Relocation;
 use crate::protocol::memory::Pressure;
 use crate::util::flat::FlatMap;
@@ -22,6 +23,10 @@ const OVERDRAFT: usize = 8;
 const OVERDRAFT_BYTES_MIN: usize = 4 << 20;
 /// Requests that only trim or delete may exceed the room of a node by this much, in total until it has room again.
 const TRIMMING_BYTES: usize = 1 << 20;
+/// Dumps and backups may take this fraction of `memory_bytes_max`, within these bounds. Without room, they get that fraction of it again.
+const CLIENT_COPIES: usize = 8;
+const CLIENT_COPIES_BYTES_MIN: usize = 1 << 20;
+const CLIENT_COPIES_BYTES_MAX: usize = 64 << 20;
 
 /// For this many reports, large entries may exceed the node's room. Followers, feeds and sinks read them meanwhile.
 const CROWDED_REPORTS_MAX: u32 = 12;
@@ -124,6 +129,15 @@ impl Shared {
         self.used_bytes + self.reserved_bytes + bytes <= limit
     }
 
+    /// Returns how many bytes the dumps and backups of this CPU may hold, if they hold `held_bytes` of the used ones. They yield to
+    /// data, but never entirely, so that a full node can be backed up.
+    pub(crate) fn bytes_for_client_copies(&self, held_bytes: usize) -> usize {
+        let most = (self.memory.max / CLIENT_COPIES).clamp(CLIENT_COPIES_BYTES_MIN, CLIENT_COPIES_BYTES_MAX);
+        let least = (most / CLIENT_COPIES).max(CLIENT_COPIES_BYTES_MIN);
+        let limit = self.memory.of(core::iter::once(self.me.node)).min(self.memory.target);
+        limit.saturating_sub((self.used_bytes + self.reserved_bytes).saturating_sub(held_bytes)).clamp(least, most)
+    }
+
     /// Whether this node has reported that it has no room.
     pub(crate) fn is_resident_full(&self) -> bool {
         self.memory.by_node.get(&self.me.node).is_some_and(|own| own.limit == 0)
@@ -174,6 +188,16 @@ impl Group {
         let is_done = self.replica.state.relocate(relocation, budget);
         self.replica.is_changing = false;
         is_done
+    }
+
+    /// Has the memory of the replica's copies count in `ledger`. Its state may be new since the last turn.
+    #[inline]
+    pub(crate) fn attach_ledger(&mut self, ledger: &CopyLedger) {
+        self.replica.state.attach(ledger);
+    }
+
+    pub(crate) fn expire_dumps(&self) {
+        self.instances().expire_dumps(self.replica.time);
     }
 
     pub(crate) fn release_idle_receipts(&mut self, now: Instant) {

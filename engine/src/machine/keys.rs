@@ -2,6 +2,7 @@
 
 pub mod collections;
 pub(super) mod commands;
+pub(crate) mod copy_ledger;
 pub(super) mod coverage;
 pub(super) mod hash;
 pub(crate) mod history;

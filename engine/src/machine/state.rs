@@ -37,6 +37,7 @@ use super::custom::{Instances, Machines, wants_positions};
 use super::extension::evaluation::logged_messages;
 use super::idempotency::source::{self, Turn};
 use super::idempotency::{Attempt, Requests, floor, request};
+use super::keys::copy_ledger::CopyLedger;
 use super::keys::coverage::Coverage;
 use super::keys::key_clock::KeyClock;
 use super::keys::kv::{Damage, Garbage, Kv};
@@ -96,6 +97,8 @@ pub struct State {
     receipts: Receipts,
     /// The answer to a write that only its receipt needs.
     given: Vec<u8>,
+    /// Where the memory of its copies counts, once an engine has it.
+    ledger: Option<CopyLedger>,
 }
 
 impl State {
@@ -129,6 +132,7 @@ impl State {
             scratch: LazyBox::default(),
             receipts: Receipts::default(),
             given: Vec::new(),
+            ledger: None,
         }
     }
 

@@ -5,6 +5,7 @@ mod caches;
 mod changes;
 mod coherent_reads;
 mod collections;
+mod copy_memory;
 mod cutovers;
 mod deposed_writes;
 mod distance;

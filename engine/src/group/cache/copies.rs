@@ -4,14 +4,17 @@
 //! valid only if its slot and group have no later invalidation.
 //!
 //! # Bounds
-//! One byte limit for all groups, including per-answer overhead. One key may use at most an eighth of it.
+//! One byte limit for all groups, including per-answer overhead. One key may use at most an eighth of it. The node's reports on
+//! its resident memory can lower the limit.
 
 use hashlink::LinkedHashMap;
 
 use super::touched::{Scope, digest_of};
 use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
+use crate::base::scheduler::Budget;
 use crate::base::slots::slot_of;
 use crate::machine::command::Command;
+use crate::protocol::memory::Pressure;
 use crate::util::flat::FlatMap;
 use crate::util::id_map::IdMap;
 
@@ -19,11 +22,15 @@ use crate::util::id_map::IdMap;
 const OVERHEAD_BYTES: usize = 160;
 /// Most answers per key. One more evicts them all.
 const ANSWERS_MAX: usize = 1024;
+/// No report lowers the limit below this, so the hottest keys stay.
+const LIMIT_BYTES_MIN: usize = 1 << 20;
 
 /// Cached answers to reads, with invalidation and LRU eviction.
 #[derive(Debug, Default)]
 pub struct Copies {
     bytes_max: usize,
+    /// What the node has room for, up to `bytes_max`.
+    limit_bytes: usize,
     bytes: usize,
     groups: FlatMap<GroupId, Changed>,
     /// By group and digest of the key; what was read last comes last.
@@ -74,7 +81,31 @@ impl Copies {
     /// Creates a store that takes this many bytes at most.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, ..Self::default() }
+        Self { bytes_max, limit_bytes: bytes_max, ..Self::default() }
+    }
+
+    /// Sets the limit from this CPU's share of its node's report.
+    pub(super) fn set_pressure(&mut self, Pressure { room_bytes, excess_bytes }: Pressure) {
+        let [room, excess] = [room_bytes, excess_bytes].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        let limit = if excess > 0 { self.bytes.saturating_sub(excess) } else { self.bytes.saturating_add(room) };
+        self.limit_bytes = limit.max(LIMIT_BYTES_MIN).min(self.bytes_max);
+    }
+
+    #[inline]
+    pub(super) fn has_excess(&self) -> bool {
+        self.bytes > self.limit_bytes
+    }
+
+    /// Evicts what exceeds the limit, while the budget lasts.
+    pub(super) fn shrink(&mut self, budget: &mut Budget) {
+        while self.has_excess()
+            && let Some((_, oldest)) = self.kept.pop_front()
+        {
+            self.bytes -= oldest.bytes;
+            if !budget.spend(oldest.answers.len()) {
+                return;
+            }
+        }
     }
 
     /// Returns how many bytes are in use.
@@ -111,6 +142,8 @@ impl Copies {
         if self.kept.get(&place).is_some_and(is_over) {
             self.remove(place);
         }
+        // An excess from before is left to `shrink`.
+        let limit_bytes = self.limit_bytes.max(self.bytes);
         let mut question = Vec::with_capacity(command.encoded_len());
         command.encode_into(&mut question);
         let new = || Kept { generation, slot, bytes: 0, answers: Vec::with_capacity(1) };
@@ -127,7 +160,7 @@ impl Copies {
         kept.bytes += bytes;
         self.bytes += bytes;
         self.kept.to_back(&place);
-        while self.bytes > self.bytes_max
+        while self.bytes > limit_bytes
             && let Some((_, oldest)) = self.kept.pop_front()
         {
             self.bytes -= oldest.bytes;
@@ -196,6 +229,24 @@ mod tests {
         assert_eq!(found(&mut copies), [false; 3]);
         copies.put(G, &one, at(1), b"x");
         assert_eq!(found(&mut copies), [true, false, false], "entries are counted anew");
+    }
+
+    #[test]
+    fn a_node_that_is_short_of_memory_evicts_in_slices_and_grows_again_with_room() {
+        let mut copies = Copies::new(64 << 20);
+        let fill = |copies: &mut Copies, keys: core::ops::Range<u32>| {
+            keys.for_each(|key| copies.put(G, &Command::new(Op::Get, &key.to_be_bytes()), at(1), &[0; 4000]));
+            copies.bytes()
+        };
+        let bytes = fill(&mut copies, 0..1000);
+        copies.set_pressure(Pressure { room_bytes: 0, excess_bytes: 2 << 20 });
+        assert_eq!(fill(&mut copies, 1000..1100), bytes);
+        copies.shrink(&mut Budget::of_steps(10));
+        assert_eq!(copies.bytes(), bytes / 100 * 99);
+        copies.shrink(&mut Budget::of_steps(1000));
+        assert!(!copies.has_excess() && copies.bytes() <= bytes - (2 << 20));
+        copies.set_pressure(Pressure { room_bytes: 8 << 20, excess_bytes: 0 });
+        assert!(fill(&mut copies, 0..1000) > bytes);
     }
 
     #[test]

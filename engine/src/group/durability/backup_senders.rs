@@ -2,7 +2,8 @@
 //! Everywhere else, the client's cursor is all there is of a backup.
 //!
 //! # Bounds
-//! [`SENDERS_MAX`] per engine, each for [`IDLE_MAX`] after its last page. A client whose sender is gone starts its group again.
+//! [`SENDERS_MAX`] per engine, each for [`IDLE_MAX`] after its last page. The engine also drops those that keep too many
+//! stale names. A client whose sender is gone starts its group again.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -50,6 +51,16 @@ impl BackupSenders {
     pub(in crate::group) fn take(&mut self, leadership: (GroupId, Epoch), ticket: Ticket) -> Option<SnapshotSender> {
         let index = self.parked.iter().position(|(parked, _)| *parked == ticket)?;
         self.parked.remove(index).filter(|_| ticket.leadership == leadership).map(|(_, sender)| sender)
+    }
+
+    /// Iterates over the number of each sender, and the bytes of its stale names.
+    pub(crate) fn sizes(&self) -> impl Iterator<Item = (u64, usize)> {
+        self.parked.iter().map(|(ticket, sender)| (ticket.number, sender.stale_bytes()))
+    }
+
+    /// Drops a sender that takes too much memory.
+    pub(crate) fn abandon(&mut self, number: u64) {
+        self.parked.retain(|(ticket, _)| ticket.number != number);
     }
 
     /// Drops an abandoned sender, which would track changes for ever.

@@ -171,6 +171,11 @@ pub(super) enum Rejection {
     Large,
     #[error("ERR the cursor has expired, or is of an earlier leader; start again with 0")]
     Cursor,
+    #[error(
+        "ERR the cursor was dropped, because its dump fell too far behind the instance's inputs or memory is short; start again \
+         with 0, and read the parts faster or run fewer dumps at once"
+    )]
+    DumpDropped,
     #[error("ERR the instance has a journal in {0}; switch that OFF first")]
     OtherJournal(String),
 }

@@ -155,6 +155,15 @@ impl Instances {
         garbage.append(&mut self.garbage);
     }
 
+    pub(crate) fn dumps(&self) -> &dumps::Dumps {
+        &self.dumps
+    }
+
+    /// Drops the dumps that are idle, or whose instance is gone: without one, logged time may stand still.
+    pub(crate) fn expire_dumps(&self, time: LogTime) {
+        self.dumps.expire(time, |key| self.contains(slot_of(key), key));
+    }
+
     pub(in crate::machine) fn watches_leases(&self) -> bool {
         !self.watchers.is_empty()
     }

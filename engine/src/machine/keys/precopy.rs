@@ -10,7 +10,7 @@
 //! # Bounds
 //! Each write earns the copy as much *credit* as sending it costs, so the copy finishes at any write rate. A step spends
 //! its budget, at most as much again of the credit, and 1/[`CATCH_UP_STEPS`] of the rest, up to [`CATCH_UP_BYTES_MAX`];
-//! it may overrun by one element. The sender keeps only the names of the elements to resend.
+//! it may overrun by one element. The sender keeps only the names of the elements to resend, which count in a [`CopyLedger`].
 //!
 //! An element may have *sections*, which are sent in pages once the scan has ended. An item that changes in a section that has begun
 //! is sent again, and earns the credit for one look-up. A section that is replaced, or falls [`STALE_ITEMS_MAX`] behind, begins again.
@@ -23,8 +23,10 @@
 //! A copy and its collection belong to one thread; the mutex is never contended, and only keeps the engine `Send`.
 
 use core::hash::{Hash, Hasher};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use super::copy_ledger::{CopyLedger, Stale, StaleName};
 
 /// The lookup of a changed element, in bytes that take as long to copy.
 const LOOKUP_BYTES: usize = 128;
@@ -44,7 +46,7 @@ const LONG_ITEM: u32 = u32::MAX;
 
 /// Named elements in an order. Reading fails with [`Changed`] if memory is damaged.
 pub(in crate::machine) trait Collection {
-    type Name: Ord;
+    type Name: StaleName;
 
     fn encode_name(name: &Self::Name, out: &mut Vec<u8>);
 
@@ -82,14 +84,14 @@ pub(in crate::machine) struct Page {
 
 /// The sender's side of one copy. Dropping it ends the tracking.
 #[derive(Debug)]
-pub(in crate::machine) struct Precopy<N>(Arc<Mutex<Progress<N>>>);
+pub(in crate::machine) struct Precopy<N: StaleName>(Arc<Mutex<Progress<N>>>);
 
 /// What one copy has yet to send.
 #[derive(Debug, Hash)]
-pub(in crate::machine) struct Progress<N> {
+pub(in crate::machine) struct Progress<N: StaleName> {
     scanned: Scanned<N>,
     /// Scanned elements that have been written or removed since they were sent.
-    stale: BTreeSet<N>,
+    stale: Stale<N>,
     /// The sections that are not complete, each with the key after which its next page begins.
     sections: BTreeMap<N, Option<Vec<u8>>>,
     restart_count: u32,
@@ -119,7 +121,7 @@ pub(in crate::machine) struct Stepped {
     pub(in crate::machine) credited_bytes: usize,
 }
 
-impl<N: Ord> Precopy<N> {
+impl<N: StaleName> Precopy<N> {
     pub(in crate::machine) fn new() -> Self {
         Self::retry(0, 0)
     }
@@ -129,7 +131,7 @@ impl<N: Ord> Precopy<N> {
     pub(in crate::machine) fn retry(credit: usize, collection_bytes: usize) -> Self {
         let progress = Progress {
             scanned: Scanned::Through(None),
-            stale: BTreeSet::new(),
+            stale: Stale::default(),
             sections: BTreeMap::new(),
             restart_count: 0,
             credit: credit.saturating_add(collection_bytes.min(RETRY_CREDIT_MAX)),
@@ -151,6 +153,15 @@ impl<N: Ord> Precopy<N> {
     /// Reports a change to this copy alone.
     pub(in crate::machine) fn report(&self, report: impl FnOnce(&mut Progress<N>)) {
         report(&mut lock(&self.0));
+    }
+
+    /// Has its stale names count in `ledger`. Idempotent.
+    pub(in crate::machine) fn attach(&self, ledger: &CopyLedger) {
+        lock(&self.0).stale.attach(ledger);
+    }
+
+    pub(in crate::machine) fn stale_bytes(&self) -> usize {
+        lock(&self.0).stale.bytes()
     }
 
     pub(in crate::machine) fn credit(&self) -> usize {
@@ -208,7 +219,7 @@ impl<N: Ord> Precopy<N> {
     }
 }
 
-impl<N: Hash> Hash for Precopy<N> {
+impl<N: StaleName + Hash> Hash for Precopy<N> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         lock(&self.0).hash(state);
     }
@@ -216,9 +227,9 @@ impl<N: Hash> Hash for Precopy<N> {
 
 /// The copies in progress of a collection. A container of several collections tells them apart by a scope `S`.
 #[derive(Debug)]
-pub(in crate::machine) struct Trackers<N, S = ()>(Vec<(S, Weak<Mutex<Progress<N>>>)>);
+pub(in crate::machine) struct Trackers<N: StaleName, S = ()>(Vec<(S, Weak<Mutex<Progress<N>>>)>);
 
-impl<N: Ord, S: Copy + Eq> Trackers<N, S> {
+impl<N: StaleName, S: Copy + Eq> Trackers<N, S> {
     pub(in crate::machine) const fn new() -> Self {
         Self(Vec::new())
     }
@@ -268,20 +279,20 @@ impl<N: Ord, S: Copy + Eq> Trackers<N, S> {
     }
 }
 
-impl<N, S> Default for Trackers<N, S> {
+impl<N: StaleName, S> Default for Trackers<N, S> {
     fn default() -> Self {
         Self(Vec::new())
     }
 }
 
 /// A clone of a collection is not being copied.
-impl<N, S> Clone for Trackers<N, S> {
+impl<N: StaleName, S> Clone for Trackers<N, S> {
     fn clone(&self) -> Self {
         Self::default()
     }
 }
 
-impl<N: Ord> Progress<N> {
+impl<N: StaleName> Progress<N> {
     /// Records that an element of any size was written or removed.
     pub(in crate::machine) fn record_whole(&mut self, name: N, bytes: usize) {
         self.is_overtaken |= self.record(name, bytes);
@@ -312,7 +323,7 @@ impl<N: Ord> Progress<N> {
             return;
         }
         let len_before = self.stale.len();
-        self.stale.extend(items);
+        items.for_each(|item| self.stale.insert(item));
         self.credit = self.credit.saturating_add(LOOKUP_BYTES * (self.stale.len() - len_before));
     }
 
@@ -444,6 +455,12 @@ mod tests {
 
     /// So many bytes, named by their offsets and never encoded.
     struct Blank(usize);
+
+    impl StaleName for usize {
+        fn heap_bytes(&self) -> usize {
+            0
+        }
+    }
 
     impl Collection for Blank {
         type Name = usize;

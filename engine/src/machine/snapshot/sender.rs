@@ -63,6 +63,13 @@ impl SnapshotSender {
         (self.value.is_none() && self.records.is_none()).then_some(&self.cursor)
     }
 
+    /// Returns the memory of the names that it has to send again.
+    pub(crate) fn stale_bytes(&self) -> usize {
+        let of_value = self.value.as_ref().map_or(0, |(_, copy)| copy.stale_bytes());
+        let of_records = self.records.as_ref().map_or(0, |(_, copy)| copy.stale_bytes());
+        of_value + of_records + self.frontier.gap_bytes()
+    }
+
     /// Appends the next chunk, of about `wanted_bytes`. It changes nothing in `state` that replicas share.
     ///
     /// # Errors
@@ -76,6 +83,11 @@ impl SnapshotSender {
         }
         if let Some((slot, copy)) = &self.records {
             state.track_records(*slot, copy);
+        }
+        if let Some(ledger) = state.ledger() {
+            self.value.iter().for_each(|(_, copy)| copy.attach(ledger));
+            self.records.iter().for_each(|(_, copy)| copy.attach(ledger));
+            self.frontier.attach(ledger);
         }
         if !taken.is_last {
             let partial = self.value.as_ref().map(|(key, _)| key.clone());

@@ -4,10 +4,24 @@ use super::State;
 use crate::base::ids::Slot;
 use crate::machine::custom::Instances;
 use crate::machine::idempotency::Requests;
+use crate::machine::keys::copy_ledger::CopyLedger;
 use crate::machine::keys::precopy::{Precopy, Step};
 use crate::machine::table::{Divisible, Part};
 
 impl State {
+    /// Has the memory of this state's copies count in `ledger`. Only the first call has an effect.
+    #[inline]
+    pub(crate) fn attach(&mut self, ledger: &CopyLedger) {
+        if self.ledger.is_none() {
+            self.module::<Instances>().dumps().attach(ledger);
+            self.ledger = Some(ledger.clone());
+        }
+    }
+
+    pub(in crate::machine) fn ledger(&self) -> Option<&CopyLedger> {
+        self.ledger.as_ref()
+    }
+
     /// Iterates over all tables.
     pub(in crate::machine) fn divisible_tables(&self) -> impl Iterator<Item = &dyn Divisible> {
         let own: [&dyn Divisible; DIVISIBLE] = [

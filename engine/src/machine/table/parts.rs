@@ -5,6 +5,7 @@ use core::ops::Bound::{Excluded, Unbounded};
 
 use super::{AnyTable, Changed, Record, Table};
 use crate::base::ids::Slot;
+use crate::machine::keys::copy_ledger::StaleName;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::precopy::{Collection, Page, Precopy, Trackers, push_item_with};
 
@@ -39,6 +40,13 @@ impl Part {
             [kind, 2, ref name @ ..] => Some(Self { section: Some((0, None)), ..Self::of_record(kind, name) }),
             _ => None,
         }
+    }
+}
+
+impl StaleName for Part {
+    fn heap_bytes(&self) -> usize {
+        let item = self.section.as_ref().and_then(|(_, item)| item.as_ref());
+        self.record.heap_bytes() + item.map_or(0, Key::heap_bytes)
     }
 }
 

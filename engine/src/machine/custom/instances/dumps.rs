@@ -4,15 +4,15 @@
 //! The parts, joined, are the key and then each step of the copy, as items.
 //!
 //! # Bounds
-//! A group has [`DUMPS_MAX`], each valid for [`IDLE_NS_MAX`] after its last part, and dropped at the next dump or input after that.
-//! They are local to the leader, and outside its memory limit.
+//! A group has [`DUMPS_MAX`], each valid for [`IDLE_NS_MAX`] after its last part. They are local to the leader. Their stale names and
+//! their last steps count in the [`CopyLedger`] of its engine, which drops the largest ones.
 //!
 //! # Threads
 //! One. Reads have a shared reference, and the mutex only keeps the state `Sync`.
 
 use core::cell::Cell;
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::transfer::{KIND, first_part, sections_of};
 use super::{Instance, Instances};
@@ -22,12 +22,15 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::push_item;
 use crate::machine::custom::Machines;
 use crate::machine::custom::instance::Rejection;
+use crate::machine::keys::copy_ledger::{Charge, CopyLedger};
 use crate::machine::keys::key::Key;
 use crate::machine::keys::kv::digest_of_record;
 use crate::machine::keys::precopy::{Collection, Page, Precopy, Progress, Step, push_item_with};
 use crate::machine::table::{Changed, Divisible, Part, SlotRecords};
 
 const DUMPS_MAX: usize = 8;
+/// The low bits of a cursor, which number the parts.
+const PART_BITS: u32 = 28;
 const IDLE_NS_MAX: u64 = 10_000_000_000;
 /// Encoding this much takes about 100 µs.
 const STEP_BYTES: usize = 16 << 10;
@@ -35,7 +38,24 @@ const STEP_BYTES: usize = 16 << 10;
 const PART_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Default)]
-pub(super) struct Dumps(Mutex<VecDeque<Dump>>);
+pub(crate) struct Dumps(Mutex<Open>);
+
+#[derive(Debug, Default)]
+struct Open {
+    /// The one that was read last comes last.
+    dumps: VecDeque<Dump>,
+    /// The names of the last ones that were dropped for their size.
+    dropped: VecDeque<u64>,
+    ledger: Option<CopyLedger>,
+}
+
+/// The memory of one dump.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DumpSize {
+    pub(crate) name: u64,
+    pub(crate) stale_bytes: usize,
+    pub(crate) step_bytes: usize,
+}
 
 #[derive(Debug)]
 struct Dump {
@@ -47,9 +67,35 @@ struct Dump {
     /// The last step, and where the last part begins in it. A repeated read gets that part again.
     step: Vec<u8>,
     start: usize,
+    step_charge: Charge,
 }
 
 impl Dumps {
+    /// Has all dumps count in `ledger`.
+    #[cold]
+    pub(in crate::machine) fn attach(&self, ledger: &CopyLedger) {
+        let mut open = self.lock();
+        open.dumps.iter_mut().for_each(|dump| dump.attach(ledger));
+        open.ledger = Some(ledger.clone());
+    }
+
+    /// Returns those of all dumps. The one that was read last comes last.
+    pub(crate) fn sizes(&self) -> Vec<DumpSize> {
+        self.lock().dumps.iter().map(Dump::size).collect()
+    }
+
+    /// Drops a dump that takes too much memory. Its client is told so when it returns.
+    pub(crate) fn abandon(&self, name: u64) {
+        let mut open = self.lock();
+        open.dumps.retain(|dump| dump.cursor >> PART_BITS != name);
+        open.dropped.truncate(DUMPS_MAX - 1);
+        open.dropped.push_front(name);
+    }
+
+    pub(super) fn expire(&self, time: LogTime, has_instance: impl Fn(&[u8]) -> bool) {
+        self.lock().dumps.retain(|dump| dump.is_wanted(time) && has_instance(dump.key.as_bytes()));
+    }
+
     #[inline]
     pub(super) fn has(&mut self, key: &[u8]) -> bool {
         self.get_mut().iter().any(|dump| dump.key.as_bytes() == key)
@@ -68,14 +114,17 @@ impl Dumps {
         (cursor, time): (u64, LogTime),
         answer: &mut AnswerSink<'_>,
     ) -> Result<(), Rejection> {
-        let dumps = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.lock();
+        let Open { dumps, dropped, ledger } = &mut *open;
         dumps.retain(|dump| dump.is_wanted(time));
         let mut dump = if cursor == 0 {
             instance.check_dumpable()?;
             Dump::new(key, instance, time, dumps.back().map_or(0, |last| last.cursor))
         } else {
             let is_own = |dump: &Dump| dump.key.as_bytes() == key && cursor.wrapping_sub(dump.cursor) <= 1;
-            dumps.iter().position(is_own).and_then(|at| dumps.remove(at)).ok_or(Rejection::Cursor)?
+            let gone =
+                if dropped.contains(&(cursor >> PART_BITS)) { Rejection::DumpDropped } else { Rejection::Cursor };
+            dumps.iter().position(is_own).and_then(|at| dumps.remove(at)).ok_or(gone)?
         };
         if cursor != dump.cursor {
             dump.advance(instance)?;
@@ -86,6 +135,7 @@ impl Dumps {
         answer.int(if is_last { 0 } else { (dump.cursor + 1).cast_signed() });
         answer.bulk(part);
         if !is_last {
+            ledger.iter().for_each(|ledger| dump.attach(ledger));
             dumps.drain(..dumps.len().saturating_sub(DUMPS_MAX - 1));
             dumps.push_back(Dump { read_at: time, ..dump });
         }
@@ -94,7 +144,11 @@ impl Dumps {
 
     #[inline]
     fn get_mut(&mut self) -> &mut VecDeque<Dump> {
-        self.0.get_mut().unwrap_or_else(PoisonError::into_inner)
+        &mut self.0.get_mut().unwrap_or_else(PoisonError::into_inner).dumps
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Open> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -103,7 +157,18 @@ impl Dump {
         // Another leader must not know it. It fits the integers of every client, and leaves 2^28 numbers for parts.
         let name = 1 << 24 | digest_of_record(KIND, key, [time.0, salt].map(u64::to_le_bytes).as_flattened()) >> 40;
         let (key, copy) = (Key::new(key), Copier::new(key, instance));
-        Self { key, copy, cursor: name << 28, read_at: time, step: Vec::new(), start: 0 }
+        let (cursor, step_charge) = (name << PART_BITS, Charge::default());
+        Self { key, copy, cursor, read_at: time, step: Vec::new(), start: 0, step_charge }
+    }
+
+    fn attach(&mut self, ledger: &CopyLedger) {
+        self.copy.precopy.attach(ledger);
+        self.step_charge.attach(ledger);
+    }
+
+    fn size(&self) -> DumpSize {
+        let stale_bytes = self.copy.precopy.stale_bytes();
+        DumpSize { name: self.cursor >> PART_BITS, stale_bytes, step_bytes: self.step.len() }
     }
 
     fn advance(&mut self, instance: &Instance) -> Result<(), Rejection> {
@@ -111,6 +176,7 @@ impl Dump {
         if self.start == self.step.len() {
             (self.step, self.start) = (Vec::new(), 0);
             self.copy.step(self.key.as_bytes(), instance, &mut self.step).map_err(Rejection::Read)?;
+            self.step_charge.set(self.step.len());
         }
         Ok(())
     }

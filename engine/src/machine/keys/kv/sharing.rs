@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use super::{Kv, OwnedValue};
 use crate::base::ids::Slot;
+use crate::machine::keys::copy_ledger::{CopyLedger, Stale};
 use crate::machine::keys::coverage::Position;
 use crate::machine::keys::key::Key;
 
@@ -33,7 +34,7 @@ struct Sent {
     through: Option<Position>,
     /// The key whose value is incomplete.
     partial: Option<Key>,
-    gaps: BTreeSet<Key>,
+    gaps: Stale<Key>,
 }
 
 impl Sent {
@@ -57,6 +58,15 @@ impl Frontier {
             frontiers.retain(|other| other.strong_count() > 0);
             frontiers.push(Arc::downgrade(&self.0));
         }
+    }
+
+    /// Has its gaps count in `ledger`. Idempotent.
+    pub(in crate::machine) fn attach(&self, ledger: &CopyLedger) {
+        lock(&self.0).gaps.attach(ledger);
+    }
+
+    pub(in crate::machine) fn gap_bytes(&self) -> usize {
+        lock(&self.0).gaps.bytes()
     }
 
     pub(in crate::machine) fn pop_gap(&self) -> Option<Key> {
