@@ -61,6 +61,7 @@ mod deferred;
 mod embedded;
 mod evaluations;
 mod eviction;
+mod exits;
 mod expiry;
 mod fanout;
 #[cfg(feature = "testing")]

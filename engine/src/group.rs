@@ -57,6 +57,7 @@ use crate::util::sync::pool::Pool;
 use divergence::Diverged;
 use follower::Follower;
 use leader::Leader;
+use reads::leases::Grants;
 use reads::readers::Readers;
 use takeover::candidate::Candidate;
 use takeover::config_update::LatestUpdate;
@@ -207,8 +208,8 @@ pub(crate) struct Group {
     position: usize,
     /// The highest epoch promised.
     promise: Epoch,
-    /// When the read leases that this replica has granted, to whichever leader, have run out on its own clock.
-    granted_until: Instant,
+    /// The read leases that this replica has granted, to whichever leader.
+    grants: Grants,
     /// The core's latest configuration update.
     update: LatestUpdate,
     /// The loss generation of the last active leader whose log this one is known to hold as far as it is committed.
@@ -264,7 +265,7 @@ impl Group {
             position,
             replica,
             promise: Epoch(0),
-            granted_until: Instant(0),
+            grants: Grants::default(),
             readers: Readers::default(),
             update: LatestUpdate::default(),
             is_closing: false,
@@ -360,7 +361,7 @@ impl Group {
 
     pub(crate) fn on_peer_lost(&mut self, node: NodeId, incarnation: Incarnation) {
         if planted::is(planted::read_lease::ENDED_BY_CLOSE) {
-            self.granted_until = Instant(0);
+            self.grants = Grants::default();
         }
         match &mut self.role {
             Role::Leader(leader) => leader.replication.on_peer_lost(node, incarnation),
@@ -466,7 +467,7 @@ impl Group {
     /// Returns when the leases have run out that this replica has granted: to leaders and to readers.
     fn granted_until(&self) -> Instant {
         let readers = if planted::is(coherence::REPORTED) { Instant(0) } else { self.readers.until() };
-        self.granted_until.max(readers)
+        self.grants.until().max(readers)
     }
 
     /// Promises an epoch to its leader or candidate. Lower epochs are no longer accepted, acknowledged or led.

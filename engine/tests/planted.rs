@@ -12,6 +12,8 @@ mod cutovers;
 mod deposed;
 #[path = "../suite/scenarios/distance.rs"]
 mod distance;
+#[path = "../suite/scenarios/exits.rs"]
+mod exits;
 #[path = "../suite/scenarios/memory.rs"]
 mod memory;
 #[path = "../suite/scenarios/stops/rules.rs"]
@@ -38,7 +40,7 @@ use quorate_engine::message::Message;
 use quorate_engine::planted::collections as bugs;
 use quorate_engine::planted::{
     FEED_SKIPS_AN_EVENT, OLD_VOTERS_GO_ON, UNDAMPED_RECOVERY, WATCH_RESUMES_AT_THE_END, choose, coherence, common,
-    durability, eviction, is_listed, machines, moves, ordering, quorum, resuming, router, rule, versions,
+    durability, eviction, is_listed, machines, moves, ordering, quorum, read_lease, resuming, router, rule, versions,
 };
 use quorate_engine::serving::{Changed, Tracker};
 use quorate_engine::slots::{SlotRange, slot_of};
@@ -155,6 +157,8 @@ const SCENARIOS: &[(u32, fn())] = &[
     (common::READ_BEFORE_VIEW, a_new_leader_reads_only_after_the_entries_that_it_inherits),
     (common::REPAIR_IGNORES_OWN_COMMIT, a_leader_with_a_lower_commit_index_repairs_a_replica),
     (coherence::READERS_WAIT, a_reader_shows_no_write_that_another_reader_lacks),
+    (read_lease::EXIT_ENDS_INCARNATION, exits::a_late_notice_ends_no_lease_of_the_next_process),
+    (read_lease::READERS_END_WITH_LEADER, exits::a_reader_lease_outlives_its_leader),
     (common::LOWER_EPOCH_PROMISED, a_late_seal_of_an_earlier_epoch_is_refused),
     (router::WRITE_NOT_COHERENT, quorate_engine::testing::sim::a_local_read_sees_every_acknowledged_write),
     (router::CHANGE_DURING_READ_IGNORED, a_change_that_overtakes_a_tracked_read_invalidates_it),
@@ -616,6 +620,6 @@ fn every_bug_is_accounted_for() {
     let listed = SEARCHES.iter().map(|(bug, ..)| *bug).chain(SCENARIOS.iter().map(|(bug, _)| *bug)).chain([TRANSPORT]);
     // The model and loom find these.
     let listed = listed.chain(rule::ALL).chain(ordering::ALL);
-    let listed = listed.chain(quorate_engine::planted::read_lease::ALL.iter().copied());
+    let listed = listed.chain(read_lease::ALL.iter().copied());
     assert_eq!(BTreeSet::from_iter(listed), (0..10_000).filter(|bug| is_listed(*bug)).collect());
 }

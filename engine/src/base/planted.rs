@@ -42,7 +42,7 @@ pub const ADDED: &[u32] = &[
 /// A leader admits writes although a follower has reported that it is full.
 pub const FULL_FOLLOWER_IGNORED: u32 = 717;
 
-/// Bugs in read leases of varying length. The model finds them.
+/// Bugs in read leases of varying length. The model finds them, and scenarios those about exits.
 pub mod read_lease {
     /// A short grant replaces an earlier one that ends later.
     pub const GRANT_LOWERED: u32 = 116;
@@ -50,9 +50,14 @@ pub mod read_lease {
     pub const HELD_IN_FULL: u32 = 117;
     /// A follower forgets its grant when a connection closes.
     pub const ENDED_BY_CLOSE: u32 = 118;
+    /// The exit of a process ends the lease of another one with the same incarnation.
+    pub const EXIT_ENDS_INCARNATION: u32 = 138;
+    /// The exit of a leader also ends the grants on which reader leases rest.
+    pub const READERS_END_WITH_LEADER: u32 = 139;
 
     /// All of them.
-    pub const ALL: &[u32] = &[GRANT_LOWERED, HELD_IN_FULL, ENDED_BY_CLOSE];
+    pub const ALL: &[u32] =
+        &[GRANT_LOWERED, HELD_IN_FULL, ENDED_BY_CLOSE, EXIT_ENDS_INCARNATION, READERS_END_WITH_LEADER];
 }
 
 /// Bugs in the relay of the messages of committed entries. The simulator finds them.

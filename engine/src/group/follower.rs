@@ -217,7 +217,7 @@ impl Group {
             return Ok(());
         }
         self.recheck_unnamed_copy(shared, now);
-        self.grant_lease(&shared.settings, now, &envelope.message);
+        self.grant_lease(&shared.settings, now, envelope);
         if shared.fanout.has_subscribers() && shared.has_lazy_followers() {
             self.report_subscribers(shared, now, from);
         }

@@ -63,7 +63,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 
 use fastrand::Rng;
 
-use crate::base::ids::{EntryId, GroupId, LogIndex, NodeId, ReplicaId};
+use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, NodeId, ReplicaId};
 use crate::base::slots::{SlotMap, slot_of};
 use crate::base::time::Instant;
 use crate::config::Placement;
@@ -331,6 +331,8 @@ enum Event {
     Heard(Box<Heartbeat>),
     /// The core is notified, rightly or wrongly, that an incarnation's process has exited.
     Gone(ReplicaId),
+    /// A node gets the proof that a process has exited, which led these epochs.
+    Exited(NodeId, ReplicaId, Vec<(GroupId, Epoch)>),
     CoreLooks,
     /// Notifies a node that all its incarnations before this unused one are declared dead.
     Superseded(ReplicaId),
@@ -575,6 +577,7 @@ impl Sim {
             Event::Beat(replica, number) => self.beat(replica, number),
             Event::Heard(heartbeat) => self.hear(&heartbeat),
             Event::Gone(replica) => self.hear_gone(replica),
+            Event::Exited(node, replica, led) => self.deliver(node, Inbound::Exited(replica, led)),
             Event::CoreLooks => self.plan_groups(),
             Event::Superseded(latest) => self.hear_superseded(latest),
             Event::OperatorLooks => self.look_for_losses(),

@@ -12,6 +12,7 @@ mod divergence;
 mod downtime;
 mod events;
 mod exactly_once;
+mod exits;
 mod expiry;
 mod lazy_followers;
 mod lease_lengths;

@@ -6,7 +6,7 @@
 //!
 //! The core's leader plans the takeovers at once, and activates them in one entry.
 //!
-//! A false report affects only timing. Any voter may stand at any time, and candidates still wait for the old leases.
+//! A false report affects only timing. Any voter may stand at any time, and the core ends no lease.
 
 use core::time::Duration;
 
@@ -25,6 +25,10 @@ const SHORT_ROUNDS_PER_ROUND: u32 = 8;
 
 impl<S: CoreStore> Core<S> {
     pub(super) fn handle_exit(&mut self, replica: ReplicaId, now: Instant) {
+        // A notice and a probe may both report it. The second must not cut an election round short.
+        if self.detector.has_exited(replica.node) {
+            return;
+        }
         self.detector.gone(replica, now);
         self.needs_planning = true;
         if self.leader() == Some(replica.node) {

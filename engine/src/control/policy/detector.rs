@@ -142,7 +142,7 @@ impl Detector {
         self.expect(replica, now);
     }
 
-    /// Records that a process has exited: its host closed the connection and refuses new ones.
+    /// Records that a process has exited: it has left a notice, or its host closed the connection and refuses new ones.
     pub fn gone(&mut self, replica: ReplicaId, now: Instant) {
         if let Some(heard) = self.nodes.get_mut(&replica.node).filter(|heard| heard.incarnation == replica.incarnation)
         {

@@ -275,7 +275,7 @@ impl Group {
         self.snapshot_count = u64::from(heir.start) << 32;
         self.role = Role::Follower(Box::new(Follower::of(terms.leader)));
         if !planted::is(resuming::GRANTS_NOT_SAVED) {
-            self.granted_until = now.saturating_add(granted);
+            self.grants.inherit(now.saturating_add(granted));
         }
         self.scrubbed = [self.replica.applied.index; 2];
         if !is_sound {

@@ -94,6 +94,8 @@ pub(in crate::group) struct Replication {
     ask_at: Option<Instant>,
     /// See [`Replication::renew_again`].
     renew_from: Instant,
+    /// Until it is active: the sealed members whose leases it waits for, and when those end.
+    awaited_grants: Vec<(ReplicaId, Instant)>,
 }
 
 /// The last entry and the last renewal that a leader would still have after a power cut.
@@ -144,6 +146,7 @@ impl Replication {
             learners: Vec::new(),
             ask_at: None,
             renew_from: Instant(0),
+            awaited_grants: Vec::new(),
         }
     }
 

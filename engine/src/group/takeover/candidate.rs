@@ -190,6 +190,14 @@ impl Candidate {
         }
     }
 
+    /// Records that no lease which `member` has reported is in use any more. Returns whether one was still awaited.
+    pub(in crate::group) fn end_grants_of(&mut self, now: Instant, member: ReplicaId) -> bool {
+        let awaited = self.answers.iter_mut().find(|answer| answer.from == member && now < answer.granted_until);
+        let Some(answer) = awaited else { return false };
+        answer.granted_until = now;
+        true
+    }
+
     pub(in crate::group) fn config(&self) -> &GroupConfig {
         &self.config
     }
@@ -265,13 +273,14 @@ impl Group {
         }
         let Role::Candidate(candidate) = &mut self.role else { return Ok(()) };
         let is_known = candidate.answers.iter().any(|answer| answer.from == from);
+        let is_sooner = sealed.grant_left.is_zero() && candidate.end_grants_of(now, from);
         // Neither learners nor members of a change that was given up count.
         if !is_known && candidate.counts(from) {
             let Sealed { tail, commit, grant_left, renewals } = sealed;
             self.replica.state.renewals_mut().hear(renewals, false);
             let granted_until = now.saturating_add(grant_left);
             candidate.answers.push(Answer { from, tail, commit, granted_until, is_usable: true });
-        } else if !candidate.wants_room {
+        } else if !candidate.wants_room && !is_sooner {
             return Ok(());
         }
         self.advance_takeover(shared, now)
@@ -412,6 +421,7 @@ impl Group {
         let time = if planted::is(planted::common::CLOCK_JUMPS_AT_TAKEOVER) { time.after(200_000_000) } else { time };
         leader.clock.start(now, time);
         leader.coherence = Coherence::from(view);
+        leader.replication.await_grants(now, candidate.answers.iter().map(|it| (it.from, it.granted_until)));
         leader.replication.inherit_renewals(self.replica.state.renewals_mut().lead());
         // Effects were admitted by their measured growth. Older entries lack it, and their bound may far exceed all memory.
         let mut effects_bytes = shared.bytes_below_target() / 2;

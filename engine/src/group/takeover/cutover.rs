@@ -155,7 +155,7 @@ impl Group {
         (self.tenure, self.update, self.is_update_pending, self.is_closing) =
             (Tenure::Retired { is_complete }, None.into(), false, false);
         (self.update_retry_at, self.replica.recorded) = (None, None);
-        let (granted_until, readers) = (self.granted_until, core::mem::take(&mut self.readers));
+        let (granted_until, readers) = (self.grants.until(), core::mem::take(&mut self.readers));
         Source {
             group: self.id(),
             end,
@@ -191,7 +191,7 @@ impl Group {
             let delay_ns = if planted::is(moves::DEADLINES_NOT_DELAYED) { 0 } else { time.0 - source.time.0 };
             is_sound &= state.inherit(&mut source.state, delay_ns).is_ok() && source.is_sound;
             if !planted::is(moves::LEASES_NOT_INHERITED) {
-                self.granted_until = self.granted_until.max(source.granted_until);
+                self.grants.inherit(source.granted_until);
                 self.readers.inherit(&source.readers);
             }
         }

@@ -272,6 +272,24 @@ impl Sim {
         }
     }
 
+    /// A notice may be lost, overtake the last appends, or arrive in a takeover or after the next process has begun to lead.
+    fn send_exit_notices(&mut self, replica: ReplicaId) {
+        let Some(engine) = self.nodes[&replica.node].engine().filter(|_| self.plan.has(Feature::ExitNotices)) else {
+            return;
+        };
+        let led: Vec<_> = engine.led_epochs().collect();
+        if led.is_empty() {
+            return;
+        }
+        let mut rng = fastrand::Rng::with_seed(self.now);
+        for other in self.other_nodes(replica.node) {
+            let delay_max = [MS / 10, MS / 10, 10 * MS, 1_000 * MS][rng.usize(..4)];
+            if rng.u8(..8) > 0 {
+                self.schedule(self.now + rng.u64(..delay_max), Event::Exited(other, replica, led.clone()));
+            }
+        }
+    }
+
     /// Kills the process of a running node, and schedules a restart.
     pub(super) fn end(&mut self, id: NodeId, length: u64) {
         self.keep_wal(id, true);
@@ -289,6 +307,7 @@ impl Sim {
         {
             self.schedule(at, Event::Gone(replica));
         }
+        self.send_exit_notices(replica);
         self.nodes.insert(id, Node::down());
         self.links.forget(id);
         for other in self.other_nodes(id) {

@@ -130,6 +130,7 @@ pub(super) enum Inbound {
     Lost(ReplicaId),
     Busy(ReplicaId),
     Ready(ReplicaId),
+    Exited(ReplicaId, Vec<(GroupId, Epoch)>),
     Request(Request),
     /// The reply to a read that this cache forwarded.
     Answered(Request, End),
@@ -571,6 +572,7 @@ impl Performer<'_> {
                 self.links.unclog(self.from.node, peer.node);
                 Input::PeerBusy(*peer)
             }
+            Inbound::Exited(peer, led) => return shard.engine_mut().record_exit(self.clock, *peer, led),
             Inbound::Ready(peer) => Input::PeerReady(*peer),
             Inbound::ConfigUpdate((group, update)) => return self.reconfigure(shard, *group, update),
             Inbound::Topology(topology) => {

@@ -153,6 +153,8 @@ features! {
     LeasedBuffers "leased buffers" Percent(25), needs [Events];
     LeasedMachines "leased machines" Percent(40), needs [MachineStreams];
     SlewedClocks "slewed clocks" Percent(25), needs [LeaseRaces], excludes [WildClocks];
+    /// A process that ends tells the others, unless its host ends too.
+    ExitNotices "exit notices" Percent(40), excludes [Sparse, Upgrade];
 }
 
 struct Row {

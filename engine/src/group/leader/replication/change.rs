@@ -71,6 +71,12 @@ impl Replication {
     /// Records that the core has activated the epoch that begins at `view`.
     pub(in crate::group) fn activate(&mut self, view: LogIndex) {
         (self.status, self.ask_at) = (Status::Serving { view }, None);
+        self.awaited_grants = Vec::new();
+    }
+
+    /// Records when the leases end that the sealed members have reported.
+    pub(in crate::group) fn await_grants(&mut self, now: Instant, ends: impl Iterator<Item = (ReplicaId, Instant)>) {
+        self.awaited_grants = ends.filter(|(_, until)| now < *until).collect();
     }
 
     /// Proposes a configuration whose first entry will be at `view`. Returns the change that it replaces.
@@ -167,6 +173,22 @@ impl Replicator<'_> {
         let Status::Adopted { wait_until, awaited, .. } = &mut self.own.status else { return };
         if awaited.take_if(|leader| *leader == from).is_some() {
             *wait_until = (*wait_until).min(now.saturating_add(sealed.grant_left));
+            self.own.ask_at = None;
+            self.ask_core(net, now);
+        } else if sealed.grant_left.is_zero() {
+            self.end_grants_of(net, now, from);
+        }
+    }
+
+    /// Stops waiting for the leases that a sealed member has reported, because none of them is in use any more.
+    pub(in crate::group) fn end_grants_of(&mut self, net: &mut impl Network, now: Instant, member: ReplicaId) {
+        let Replication { status, awaited_grants, .. } = &mut *self.own;
+        // Otherwise the wait is for the previous leader's own report, or for members that are lost.
+        let Status::Adopted { wait_until, awaited: Some(_), .. } = status else { return };
+        awaited_grants.retain(|(granter, _)| *granter != member);
+        let until = awaited_grants.iter().map(|(_, until)| *until).fold(now, Instant::max);
+        if until < *wait_until {
+            *wait_until = until;
             self.own.ask_at = None;
             self.ask_core(net, now);
         }
