@@ -1,9 +1,9 @@
 //! The durable state of a core node: its promises and log, in one `redb` file.
 //!
 //! # Durability
-//! OmniPaxos writes are on disk before the call returns, because other nodes then rely on them. Commits have two
-//! phases, so later corruption is detected instead of rolling back the last promise. Only the decided index is not
-//! synced; the next durable write persists it. If lost, it is relearned from other nodes or, in a core of one, from the
+//! OmniPaxos writes are on disk before the call returns, because other nodes then rely on them. A commit takes one
+//! sync, and is then marked as complete, so later corruption is detected instead of rolling back the last promise. Only the decided
+//! index is not synced; the next durable write persists it. If lost, it is relearned from other nodes or, in a core of one, from the
 //! log. Published decisions depend only on the entries, which a majority has on disk.
 //!
 //! A voter reads the file once, and leaves its writes to a thread: see `writer`.
@@ -27,7 +27,7 @@
 //!
 //! # Limits
 //! An old copy of the file has stale promises, which cannot be detected from the file alone. Nor can corruption of the
-//! byte that selects between the last two commits.
+//! byte that selects between the last two commits, nor that of the last commit if a power cut has also lost its mark.
 
 mod backend;
 pub(super) mod writer;
@@ -37,7 +37,7 @@ use std::fs;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use omnipaxos::ballot_leader_election::Ballot;
 use omnipaxos::storage::{StopSign, Storage, StorageOp, StorageResult};
@@ -64,6 +64,8 @@ pub struct Store {
     database: Arc<Database>,
     path: Arc<Path>,
     number: u64,
+    /// Locked from the start of a commit until it is marked as complete.
+    backend: Arc<Mutex<Backend>>,
     fallback: Arc<Fallback>,
     failure: Arc<OnceLock<String>>,
 }
@@ -232,10 +234,10 @@ impl Store {
         // Without the check, redb trusts the file and may panic on one that was damaged.
         let mut builder = redb::Builder::new();
         let database =
-            builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).create_with_backend(backend);
+            builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).create_with_backend(backend.clone());
         let database = database.map_err(|error| failed(path, error.into()))?;
-        let mut store =
-            Self { database: Arc::new(database), path: path.into(), number: 0, fallback, failure: Arc::default() };
+        let (database, backend) = (Arc::new(database), Arc::new(Mutex::new(backend)));
+        let mut store = Self { database, path: path.into(), number: 0, backend, fallback, failure: Arc::default() };
         let damaged = |source| StoreError::Damaged { path: path.to_owned(), source };
         let format: u32 = store.about("format").map_err(damaged)?;
         if !(FORMAT..=FORMAT_MAX).contains(&format) {
@@ -421,7 +423,10 @@ impl Store {
 
     fn commit(&self, write: impl FnOnce(&mut redb::WriteTransaction) -> Result<(), redb::Error>) {
         if self.failure().is_none() {
-            self.must(transact(&self.database, write));
+            let backend = self.backend.lock().unwrap_or_else(PoisonError::into_inner);
+            if self.must(transact(&self.database, write).map(|()| true)) {
+                self.must(backend.mark_complete());
+            }
         }
     }
 
@@ -575,13 +580,11 @@ const fn format_of(version: FeatureVersion) -> u32 {
 
 type Values = TableDefinition<'static, &'static str, &'static [u8]>;
 
-/// Commits `write` in two phases.
 fn transact(
     database: &Database,
     write: impl FnOnce(&mut redb::WriteTransaction) -> Result<(), redb::Error>,
 ) -> Result<(), redb::Error> {
     let mut transaction = database.begin_write()?;
-    transaction.set_two_phase_commit(true);
     write(&mut transaction)?;
     Ok(transaction.commit()?)
 }

@@ -13,6 +13,11 @@ use std::sync::{Arc, OnceLock};
 use redb::backends::{FileBackend, InMemoryBackend};
 use redb::{BackendError, DatabaseError, StorageBackend};
 
+/// The offset of the flags in redb's file format.
+pub(super) const FLAGS_AT: u64 = 9;
+/// The flag which says that the current commit has reached the disk whole. redb sets it in a commit of two phases.
+pub(super) const COMMIT_IS_COMPLETE: u8 = 4;
+
 /// Off until enabled: a failed write is then an ordinary error.
 #[derive(Debug, Default)]
 pub(super) struct Fallback {
@@ -32,9 +37,10 @@ impl Fallback {
     }
 }
 
-#[derive(Debug)]
+/// Clones share the file.
+#[derive(Clone, Debug)]
 pub(super) struct Backend {
-    file: FileBackend,
+    file: Arc<FileBackend>,
     fallback: Arc<Fallback>,
 }
 
@@ -44,13 +50,23 @@ impl Backend {
         if file.metadata()?.len() == 0 {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is empty").into());
         }
-        Ok(Self { file: FileBackend::new(file), fallback })
+        Ok(Self { file: Arc::new(FileBackend::new(file)), fallback })
+    }
+
+    /// Marks the last synced commit as complete, which leaves the file as a commit of two phases would. No other commit may be under way.
+    ///
+    /// Without the mark, redb takes a wrong checksum for a commit that was interrupted, and goes back to the one before. The mark needs no
+    /// sync: if it is lost, the commit is still there.
+    pub(super) fn mark_complete(&self) -> Result<(), BackendError> {
+        let mut flags = [0];
+        self.read(FLAGS_AT, &mut flags)?;
+        self.write(FLAGS_AT, &[flags[0] | COMMIT_IS_COMPLETE])
     }
 
     fn current(&self) -> &dyn StorageBackend {
         match self.fallback.taken.get() {
             Some((_, memory)) => memory,
-            None => &self.file,
+            None => &*self.file,
         }
     }
 

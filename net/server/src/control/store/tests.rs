@@ -311,6 +311,38 @@ fn a_store_that_was_cut_short_is_whole_or_said_to_be_damaged() {
     assert!(damaged > 8, "{damaged}");
 }
 
+/// Returns the file of an open store before and after an append, and where that entry is.
+fn last_commit(path: &Path) -> (Vec<u8>, Vec<u8>, usize) {
+    const NONCE: u64 = 123_456_789_987_654_321;
+    let mut store = filled(path);
+    let before = fs::read(path).expect("read");
+    store.append_entry(entry(NONCE)).expect("written");
+    let (after, digits) = (fs::read(path).expect("read"), NONCE.to_string());
+    let at = after.windows(digits.len()).position(|bytes| bytes == digits.as_bytes()).expect("it is JSON");
+    (before, after, at)
+}
+
+#[test]
+fn damage_to_the_last_commit_before_a_crash_is_found() {
+    let folder = Folder::new("last");
+    let (_, mut bytes, at) = last_commit(&folder.file());
+    bytes[at] = b'2';
+    assert_eq!(try_content(&folder.0.join("left.redb"), &bytes), None);
+}
+
+#[test]
+fn a_power_cut_before_the_mark_leaves_the_last_commit_or_the_one_before() {
+    let folder = Folder::new("cut");
+    let (before, mut bytes, at) = last_commit(&folder.file());
+    let left = folder.0.join("left.redb");
+    let (earlier, whole) = (try_content(&left, &before).unwrap(), try_content(&left, &bytes).unwrap());
+    assert_eq!(whole.log.len(), earlier.log.len() + 1);
+    bytes[usize::try_from(backend::FLAGS_AT).unwrap()] &= !backend::COMMIT_IS_COMPLETE;
+    assert_eq!(try_content(&left, &bytes), Some(whole));
+    bytes[at] = 0;
+    assert_eq!(try_content(&left, &bytes), Some(earlier), "the sync has not ended");
+}
+
 #[test]
 #[ignore = "slow; `.ci/run` runs it"]
 fn a_flipped_byte_changes_nothing_or_is_found() {
