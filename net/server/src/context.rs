@@ -12,6 +12,7 @@ pub(crate) mod conflict;
 mod declines;
 pub(crate) mod discovery;
 pub(crate) mod exchange;
+pub(crate) mod exit_notice;
 pub mod facts;
 pub(crate) mod failure;
 pub(crate) mod greeting;

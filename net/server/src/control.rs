@@ -46,6 +46,7 @@ mod topology;
 mod updates;
 mod upgrade;
 mod users;
+mod wills;
 
 use std::sync::Arc;
 
@@ -57,7 +58,7 @@ use crate::context::Shared;
 use crate::context::facts::Facts;
 use crate::context::failure::FailureKind;
 use crate::io::clock;
-use crate::io::transport::{AnyTransport, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr, Wait};
+use crate::io::transport::{AnyTransport, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr, Wait, deliver};
 use crate::wal::manifest::Manifest;
 
 use env::Env;
@@ -67,7 +68,7 @@ use heartbeats::Heartbeats;
 use joining::{Applicants, Reminders};
 use membership::Membership;
 use messages::{FromCore, ToCore};
-use network::Network;
+use network::{Arrival, Network};
 use operations::Operations;
 use probes::{Finding, Probes};
 use standalone::Announcer;
@@ -77,6 +78,7 @@ use tolerance::ToleranceFeed;
 use topology::TopologyFeed;
 use upgrade::Upgrade;
 use users::UserFeed;
+use wills::{Will, WillFeed};
 
 pub use joining::JoinError;
 pub(crate) use joining::Record;
@@ -120,6 +122,7 @@ struct MemberServices {
     surveyor: Surveyor,
     standalone: Announcer,
     subscribers: SubscriberFeed,
+    will: WillFeed,
 }
 
 impl Control {
@@ -263,6 +266,7 @@ impl Control {
         self.members.surveyor.tick(env, net, core, (self.membership.members(), &self.groups));
         self.members.standalone.tick(env, net, self.membership.members());
         self.members.subscribers.tick(env, net, self.membership.members());
+        self.members.will.tick(env, net, self.membership.members(), own);
         self.members.probes.expire(env.now, net.outbox());
         if let Some(from) = own {
             self.heartbeats.report_load(env, net, core, from);
@@ -277,6 +281,13 @@ impl Control {
             self.net.send(conn, &FromCore::Join(reply));
         }
         self.env.shared.exchange.set_core(self.core.view(&self.env, &self.net));
+    }
+
+    /// Acts on the proof that a process has exited.
+    fn handle_exit(&mut self, Will { replica, led, .. }: &Will) {
+        self.env.shared.exchange.post_exit(*replica, led);
+        self.core.input(&self.env, &mut self.net, CoreInput::Gone(*replica));
+        tracing::info!(node = replica.node.0, led = led.len(), "received the exit notice of a process");
     }
 
     /// Sends or retries this node's next core operation. Until it is admitted, it sends only the keys of a backup.
@@ -325,7 +336,12 @@ impl Handler for Control {
 
     fn received(&mut self, conn: ConnId, bytes: &[u8]) {
         match self.net.find_inbound(conn) {
-            Some(index) => self.read_inbound(index, bytes),
+            Some(index) => match self.net.classify(index, bytes) {
+                Arrival::Frames => self.read_inbound(index, bytes),
+                Arrival::Layered => deliver(self, conn, bytes),
+                Arrival::Exit(will) => self.handle_exit(&will),
+                Arrival::Nothing => {}
+            },
             None => self.read_link(conn, bytes),
         }
         self.perform();

@@ -57,11 +57,13 @@ use listeners::open_cpu;
 use saving::OnFailure;
 
 pub use crate::client::TlsError;
+#[doc(hidden)]
+pub use crate::context::exit_notice::ExitNotice;
 pub use crate::context::failure::{FailureKind, NodeFailure};
 #[doc(hidden)]
 pub use crate::context::huge_pages::manage_huge_pages;
 #[doc(hidden)]
-pub use crate::context::memory::{resident_bytes, set_purge_thread};
+pub use crate::context::memory::set_purge_thread;
 pub use crate::context::{STOP_GRACE, facts};
 pub use crate::control::JoinError;
 #[doc(hidden)]
@@ -398,6 +400,13 @@ impl Node {
     #[doc(hidden)]
     pub fn accept_stop_requests(&self) {
         self.shared.stop.set_command(StopCommand::Enabled);
+    }
+
+    /// Makes the node send its will to the others. Returns the notice for a watcher that outlives this process.
+    #[doc(hidden)]
+    pub fn arm_exit_notice(&self) -> std::io::Result<Arc<ExitNotice>> {
+        let notice = &self.shared.exchange.exit_notice;
+        notice.arm().map(|()| Arc::clone(notice))
     }
 
     /// Reads the files of `[tls]` again, for new connections. Returns `false` if TLS is not configured.

@@ -77,6 +77,8 @@ pub(super) fn run(machines: Machines, arguments: &Arguments) -> Result<Exit, Fai
     });
     let node = node.map_err(|error| Failure::new(Exit::Failed, error))?;
     node.avoid_data_processors();
+    #[cfg(target_os = "linux")]
+    super::teardown::start(&node);
     announce(&node, &settings);
     let handle = node.handle();
     stop_on_failure(handle.clone()).map_err(|error| Failure::new(Exit::Failed, error))?;
@@ -141,14 +143,10 @@ fn start_purging(settings: Settings) {
     }
 }
 
-/// Returns freed memory to the system, and arranges for the rest to be returned after a crash.
+/// Returns freed memory to the system.
 fn purge_memory() {
     quorate_server::node::set_purge_thread(std::thread::current());
-    #[cfg(target_os = "linux")]
-    let mut teardown = super::teardown::Teardown::default();
     loop {
-        #[cfg(target_os = "linux")]
-        teardown.poll();
         mimalloc::collect(true);
         std::thread::park_timeout(std::time::Duration::from_secs(1));
     }

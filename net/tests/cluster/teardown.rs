@@ -1,6 +1,8 @@
-//! The memory of a large node is freed by a second process, after its sockets have closed.
+//! A second process outlives a node, tells the others of its exit, and frees its memory.
 
 use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 
 use crate::daemons::{Cluster, Shape, until};
 use crate::resp::Reply;
@@ -12,19 +14,40 @@ fn stat_of(pid: &str) -> Option<Vec<String>> {
 }
 
 #[test]
-fn a_large_node_has_a_teardown_process_that_holds_none_of_its_files_and_ends_with_it() {
+fn a_node_has_a_teardown_process_that_holds_none_of_its_files_and_ends_with_it() {
     let mut cluster = Cluster::start(&Shape::one());
     let (mut client, node) = (cluster.connect(1), cluster.node(1).pid().to_string());
-    for number in 0..300 {
-        let request = ["SETRANGE", &number.to_string(), "499999", "x"];
-        until("the write is taken", || (client.ask(&request) == Reply::Int(500_000)).then_some(()));
-    }
     let files_of = |pid: &str| fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count);
     let teardown = until("a process waits for the node's end, and has no other file", || {
         let mut pids = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
         pids.find(|pid| stat_of(pid).is_some_and(|it| it[0] == "(teardown)" && it[2] == node) && files_of(pid) == 1)
     });
-    assert_eq!(client.ask(&["STRLEN", "0"]), Reply::Int(500_000));
+    until("it serves", || (client.ask(&["SET", "k", "v"]) == Reply::ok()).then_some(()));
     cluster.node_mut(1).kill();
     until("it has ended", || stat_of(&teardown).is_none().then_some(()));
+}
+
+#[test]
+fn the_others_get_the_exit_notice_of_a_killed_leader_and_ignore_a_wrong_one() {
+    const NOTICE: &str = "received the exit notice of a process";
+    let plain = || Shape::leader_and_followers().suspicion("2 s");
+    for shape in [plain(), plain().unix_sockets(), plain().password("a password of the cluster")] {
+        let mut cluster = Cluster::launch(&shape, &[false; 3]);
+        for id in 1..=3 {
+            cluster.node_mut(id).environment =
+                vec![("QUORATE_LOG", "info,quorate_server::control::wills=debug".into())];
+            cluster.node_mut(id).start();
+        }
+        let wait_for = |cluster: &Cluster, what: &str| {
+            let line = format!("{what} node=1 led=1");
+            until(&line, || [2, 3].iter().all(|id| cluster.node(*id).log().contains(&line)).then_some(()));
+        };
+        wait_for(&cluster, "received a will");
+        let mut wrong = TcpStream::connect(cluster.control(2)).unwrap();
+        wrong.write_all(&[b"\xACQRX".as_slice(), &[0; 32]].concat()).unwrap();
+        assert_eq!(wrong.read(&mut [0]).unwrap_or(0), 0, "it is closed without an answer");
+        assert!(!cluster.node(2).log().contains(NOTICE));
+        cluster.node_mut(1).kill();
+        wait_for(&cluster, NOTICE);
+    }
 }

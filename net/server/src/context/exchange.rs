@@ -30,7 +30,7 @@ use quorate_engine::control::tolerance::Tolerance;
 use quorate_engine::engine::LoadSample;
 use quorate_engine::feed::{self, Batch};
 use quorate_engine::flat::{FlatMap, FlatSet};
-use quorate_engine::ids::{CpuId, GroupId, LogIndex, NodeId, ReplicaId};
+use quorate_engine::ids::{CpuId, Epoch, GroupId, LogIndex, NodeId, ReplicaId};
 use quorate_engine::machine::custom::ActiveVersions;
 use quorate_engine::machine::stored::Stored;
 use quorate_engine::output::Token;
@@ -44,6 +44,7 @@ use tokio::sync::oneshot;
 use super::bell::Wakeup;
 use super::census::Census;
 use super::declines::Declines;
+use super::exit_notice::ExitNotice;
 use super::members::Members;
 use super::newest::Newest;
 use super::quorums::QuorumView;
@@ -67,6 +68,7 @@ pub(crate) struct Exchange {
     /// Local events that have not been reported to the core.
     reports: Mutex<Vec<Event>>,
     pub(crate) declines: Declines,
+    pub(crate) exit_notice: Arc<ExitNotice>,
     pub(crate) quorums: QuorumView,
     pub(crate) machines: Newest<Arc<MachineStatus>>,
     pub(crate) calls: Calls,
@@ -193,6 +195,8 @@ pub(crate) struct Mail {
     pub(crate) machine_versions: Option<ActiveVersions>,
     /// The latest configuration update of each group.
     pub(crate) groups: FlatMap<GroupId, GroupUpdate>,
+    /// The latest process of each node that is proved to have exited, and the epochs that it led.
+    pub(crate) exits: FlatMap<NodeId, (ReplicaId, Vec<(GroupId, Epoch)>)>,
     /// The outcomes of this CPU's core operations.
     pub(crate) outcomes: Vec<(Token, Outcome)>,
     pub(crate) database: Vec<SinkMessage>,
@@ -283,6 +287,7 @@ impl Exchange {
             summary: Mutex::default(),
             reports: Mutex::default(),
             declines: Declines::default(),
+            exit_notice: Arc::default(),
             quorums: QuorumView::default(),
             machines: Newest::default(),
             calls: Calls::new(bells.len()),
@@ -312,6 +317,10 @@ impl Exchange {
 
     pub(crate) fn post_long_turn(&self, node: NodeId) {
         self.post(|mail| _ = mail.long_turns.insert(node));
+    }
+
+    pub(crate) fn post_exit(&self, replica: ReplicaId, led: &[(GroupId, Epoch)]) {
+        self.post(|mail| _ = mail.exits.insert(replica.node, (replica, led.to_vec())));
     }
 
     pub(crate) fn post_own_long_turn(&self, cpu: CpuId, own: NodeId) {

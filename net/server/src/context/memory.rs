@@ -137,7 +137,7 @@ pub(crate) fn describe_full(facts: &Facts, shared: &Shared) -> Option<String> {
 }
 
 /// Returns the resident memory of this process, where the system tells it.
-pub fn resident_bytes() -> Option<u64> {
+pub(crate) fn resident_bytes() -> Option<u64> {
     field_bytes(&std::fs::read_to_string("/proc/self/status").ok()?, "VmRSS:")
 }
 

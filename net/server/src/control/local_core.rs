@@ -152,6 +152,7 @@ impl LocalCore {
             | ToCore::LongTurn
             | ToCore::Standalone(_)
             | ToCore::Subscribers(_)
+            | ToCore::Will(_)
             | ToCore::Events { .. }
             | ToCore::UsersApplied { .. }
             | ToCore::Survey

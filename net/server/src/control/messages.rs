@@ -30,6 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use super::joining::{Application, ClusterMap, Reply};
 use super::updates::{self, Batch};
+use super::wills::Will;
 use crate::context::discovery::Listener;
 use crate::context::exchange::survey::Activity;
 
@@ -57,6 +58,8 @@ pub(super) enum ToCore {
     Standalone(Listener),
     /// The sender's [subscriptions](crate::context::subscribers), to every node.
     Subscribers(String),
+    /// The sender's will, to every node. From version 7 on.
+    Will(Will),
     /// Requests a decision about a group.
     Ask { from: ReplicaId, group: GroupId, ask: Ask },
     /// Subscribes to the events from index `next` on.
@@ -164,6 +167,8 @@ pub(super) enum FromCore {
     Standalone(Listener),
     /// As [`ToCore::Subscribers`], from the node that has accepted the connection.
     Subscribers(String),
+    /// As [`ToCore::Will`], from the node that has accepted the connection.
+    Will(Will),
     /// Requests the recipient's activity.
     Survey,
     /// Answers [`ToCore::Survey`], once for each node.

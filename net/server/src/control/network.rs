@@ -26,11 +26,13 @@ use serde::Serialize;
 
 use super::env::Env;
 use super::messages::{FromCore, ToCore, encode};
+use super::wills::{Will, Wills};
 use crate::context::exchange::SentCounts;
+use crate::context::exit_notice::{MAGIC, NOTICE_BYTES};
 use crate::context::greeting::{self, Rejection};
 use crate::context::members::Members;
 use crate::io::security::Proof;
-use crate::io::transport::{Close, ConnId, Outbox, PeerAddr};
+use crate::io::transport::{Close, ConnId, Layer, Outbox, PeerAddr};
 
 const REDIAL_EVERY: Duration = Duration::from_millis(50);
 const LOG_FOREIGN_EVERY: Duration = Duration::from_secs(10);
@@ -43,6 +45,7 @@ pub(super) struct Network {
     links: FlatMap<NodeId, Link>,
     mesh: FlatMap<NodeId, Link>,
     inbound: Vec<Inbound>,
+    pub(super) wills: Wills,
     sent: SentCounts,
     /// When a node of another cluster may be logged again. It redials twenty times a second.
     log_foreign_at: Instant,
@@ -60,6 +63,7 @@ struct Link {
 
 struct Inbound {
     conn: ConnId,
+    carries: Carries,
     reader: FrameReader,
     accepted_at: Instant,
     pinged_at: Instant,
@@ -68,6 +72,24 @@ struct Inbound {
     /// What a node that is not a member must give.
     proof: Option<Proof>,
     peer: Peer,
+}
+
+/// What an inbound connection carries. Its first byte decides.
+enum Carries {
+    /// With the layer that frames must pass. An exit notice proves itself.
+    Unknown(Option<Box<dyn Layer>>),
+    Notice(Vec<u8>),
+    Frames,
+}
+
+/// What to do with the bytes from an inbound connection.
+pub(super) enum Arrival {
+    Frames,
+    /// Deliver them again, through the layer that the connection has now.
+    Layered,
+    /// They complete the exit notice for this will.
+    Exit(Will),
+    Nothing,
 }
 
 /// What the process at the other end of an inbound connection has reported so far.
@@ -96,6 +118,7 @@ impl Network {
             links: FlatMap::new(),
             mesh: FlatMap::new(),
             inbound: Vec::new(),
+            wills: Wills::default(),
             sent: SentCounts::default(),
             log_foreign_at: Instant(0),
         }
@@ -254,12 +277,10 @@ impl Network {
             return self.outbox.close(conn, Close::Now);
         }
         let (layer, proof) = env.shared.security.accept_control(address);
-        if let Some(layer) = layer {
-            self.outbox.add_layer(conn, layer);
-        }
         let (reader, peer) = (inbound_reader(), Peer::default());
         self.inbound.push(Inbound {
             conn,
+            carries: Carries::Unknown(layer),
             reader,
             accepted_at: env.now,
             pinged_at: env.now,
@@ -267,6 +288,34 @@ impl Network {
             proof,
             peer,
         });
+    }
+
+    /// Tells exit notices from frames, and collects the former.
+    pub(super) fn classify(&mut self, index: usize, bytes: &[u8]) -> Arrival {
+        let Inbound { conn, carries, .. } = &mut self.inbound[index];
+        if matches!(carries, Carries::Unknown(_)) && bytes.first() == MAGIC.first() {
+            *carries = Carries::Notice(Vec::new());
+        }
+        match carries {
+            Carries::Frames => Arrival::Frames,
+            // It would take no layer.
+            Carries::Unknown(_) if !self.outbox.is_open(*conn) => Arrival::Nothing,
+            Carries::Unknown(layer) => {
+                let layer = layer.take();
+                *carries = Carries::Frames;
+                let Some(layer) = layer else { return Arrival::Frames };
+                self.outbox.add_layer(*conn, layer);
+                Arrival::Layered
+            }
+            Carries::Notice(notice) => {
+                notice.extend(bytes.iter().take(NOTICE_BYTES - notice.len()));
+                if notice.len() < NOTICE_BYTES {
+                    return Arrival::Nothing;
+                }
+                self.outbox.close(*conn, Close::Now);
+                self.wills.take(notice).map_or(Arrival::Nothing, Arrival::Exit)
+            }
+        }
     }
 
     /// Asks for the password, if a node that is not a member would need it and has proved nothing. Returns whether it did.

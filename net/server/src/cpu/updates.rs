@@ -24,6 +24,7 @@ impl Cpu {
         self.read_wall_clock();
         let Self { shard, front, .. } = self;
         let is_reconfigured = !mail.groups.is_empty() || mail.members.is_some() || mail.replica.is_some();
+        mail.exits.values().for_each(|(replica, led)| shard.engine_mut().record_exit(front.env.now, *replica, led));
         let mut groups: Vec<GroupId> = mail.groups.keys().copied().collect();
         for (group, update) in mail.groups {
             let retired = shard.update_route(front.env.now, group, update);
@@ -68,7 +69,7 @@ impl Cpu {
         if is_reconfigured {
             self.meter.expect_change();
             scope::record_leaders(&mut front.env, shard.table());
-            record_led_slots(shard, front);
+            record_led(shard, front);
             // At once: a replica that was freed must not be written to the sink.
             self.database.iter_mut().for_each(|database| database.follow_leaders(shard, front));
             shard.review_nodes(front.env.members.nodes().map(|(node, _)| node));
@@ -103,8 +104,9 @@ impl Cpu {
     }
 }
 
-/// The slots of a successor keep their state until its configuration arrives, so a split alone changes nothing.
-fn record_led_slots(shard: &Shard, front: &Front) {
+/// Publishes what this CPU leads. The slots of a successor keep their state until its configuration arrives, so a split alone
+/// changes nothing.
+fn record_led(shard: &Shard, front: &Front) {
     let (env, table) = (&front.env, shard.table());
     let Some(own) = env.own else { return };
     let ranges = table.ranges().filter(|(group, _)| env.owns(*group)).filter_map(|(group, slots)| {
@@ -114,6 +116,7 @@ fn record_led_slots(shard: &Shard, front: &Front) {
         Some((slots, is_member && table.leader(group) == Some(own.node)))
     });
     env.shared.led_slots.record(ranges);
+    env.shared.exchange.exit_notice.record_led(env.id, shard.engine().led_epochs().collect());
 }
 
 fn reconfigure(shard: &mut Shard, front: &mut Front, group: GroupId) {

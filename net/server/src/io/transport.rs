@@ -54,7 +54,7 @@ pub use self::mio::MioTransport;
 pub use address::{Address, ConnId, ListenOptions, ListenerId, PeerAddr, PortSharing, Remote};
 pub use buffer::SendBuffer;
 pub(crate) use lanes::{BULK_BYTES_MIN, BULK_WAITS_MAX};
-pub(crate) use layer::{Layer, Progress};
+pub(crate) use layer::{Layer, Progress, deliver};
 pub use outbox::{Close, Outbox, Refused};
 use rings::Rings;
 pub use settings::{ACCEPT_RETRY, CLOSE_GRACE, NODE_SILENCE, SettingsError, TransportSettings};

@@ -145,6 +145,7 @@ impl Control {
             ToCore::LongTurn => env.shared.exchange.post_long_turn(from),
             ToCore::Standalone(listener) => env.shared.record_standalone(from, listener),
             ToCore::Subscribers(report) => env.shared.remote_subscribers.record(from, &report),
+            ToCore::Will(will) => net.wills.record(from, will),
             ToCore::Join(_) => return Next::Close,
             // A core node that is being created cannot tell whether a voter that links to it is of its cluster.
             ToCore::Directory(_) if net.peer(index).next_event.is_some() && self.membership.founding().is_none() => {}

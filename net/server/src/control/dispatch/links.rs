@@ -162,6 +162,7 @@ impl Control {
             FromCore::LongTurn => env.shared.exchange.post_long_turn(from),
             FromCore::Standalone(listener) => env.shared.record_standalone(from, listener),
             FromCore::Subscribers(report) => env.shared.remote_subscribers.record(from, &report),
+            FromCore::Will(will) => net.wills.record(from, will),
             // A voter has its own count, and the others concern only their link.
             FromCore::Tolerance(_)
             | FromCore::Occupied

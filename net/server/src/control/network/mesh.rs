@@ -1,5 +1,5 @@
-//! Connections between nodes outside the core, which carry only beacons, notices of long turns, standalone listeners and subscriber
-//! counts. The node with the lower id dials.
+//! Connections between nodes outside the core, which carry only beacons, notices of long turns, standalone listeners, subscriber
+//! counts and wills. The node with the lower id dials.
 
 use quorate_client::wire::{Body, BodyLimits, FrameReader, Stage};
 use quorate_engine::flat::FlatSet;
@@ -12,6 +12,7 @@ use crate::context::greeting;
 use crate::context::members::Members;
 use crate::control::env::Env;
 use crate::control::messages::{FromCore, ToCore};
+use crate::control::wills::Will;
 use crate::io::transport::{Close, ConnId};
 
 impl Network {
@@ -54,6 +55,7 @@ impl Network {
                         Ok(FromCore::LongTurn) => env.shared.exchange.post_long_turn(*node),
                         Ok(FromCore::Standalone(listener)) => env.shared.record_standalone(*node, listener),
                         Ok(FromCore::Subscribers(report)) => env.shared.remote_subscribers.record(*node, &report),
+                        Ok(FromCore::Will(will)) => self.wills.record(*node, will),
                         _ => {}
                     }
                     continue;
@@ -99,6 +101,15 @@ impl Network {
             self.send(conn, &ToCore::Subscribers(report));
         } else if let Some(conn) = self.accepted_from(node) {
             self.send(conn, &FromCore::Subscribers(report));
+        }
+    }
+
+    /// Sends this node's will over the connection that beacons take.
+    pub(in crate::control) fn send_will(&mut self, node: NodeId, will: Will) {
+        if let Some(conn) = self.dialled_to(node) {
+            self.send(conn, &ToCore::Will(will));
+        } else if let Some(conn) = self.accepted_from(node) {
+            self.send(conn, &FromCore::Will(will));
         }
     }
 

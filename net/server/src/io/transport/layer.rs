@@ -59,7 +59,7 @@ fn is_reset(socket: &Socket) -> bool {
 
 /// Passes bytes from a socket to the handler.
 #[inline]
-pub(super) fn deliver<H: Handler>(handler: &mut H, conn: ConnId, bytes: &[u8]) {
+pub(crate) fn deliver<H: Handler>(handler: &mut H, conn: ConnId, bytes: &[u8]) {
     let Some((plain, progress)) = handler.outbox().decode(conn, bytes) else {
         handler.outbox().record_input(conn.index);
         return handler.received(conn, bytes);
