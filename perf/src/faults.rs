@@ -79,7 +79,7 @@ pub struct Outcome {
     pub samples: u64,
     /// Milliseconds from the end of the faults until every group served with all its members.
     pub settled_ms: u64,
-    /// If the only fault killed a leader: the longest gap between acknowledgements in its group, in milliseconds.
+    /// If the only fault killed a leader: the longest gap between acknowledged writes to its group around the kill, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gap_ms: Option<f64>,
     /// Empty if the round passed.
@@ -190,7 +190,8 @@ impl Run {
         if !found.is_empty() {
             self.keep(nodes, round, &calls)?;
         }
-        let gap_ms = load.probe.as_ref().and_then(|_| longest_gap_ms(&calls, self.clients));
+        let killed = nodes.take_kill_time().filter(|_| load.probe.is_some());
+        let gap_ms = killed.and_then(|at| longest_gap_ms(&calls, self.clients, at.duration_since(clients.began())));
         let faults = round.faults.iter().map(ToString::to_string).collect();
         let requests = Tally::of(&calls);
         Ok(Outcome {
@@ -349,13 +350,15 @@ fn probe(round: u32, group: u32) -> Result<(String, u16)> {
     Ok((key, through))
 }
 
-/// Returns the longest time between two acknowledgements to a client.
-fn longest_gap_ms(calls: &[Call], client: usize) -> Option<f64> {
+/// Returns the longest time between two acknowledged writes of a client, around a kill.
+fn longest_gap_ms(calls: &[Call], client: usize, killed: Duration) -> Option<f64> {
     let is_done = |call: &&Call| call.client == client && matches!(call.ending, Ending::Sum(..));
     let mut times: Vec<u64> = calls.iter().filter(is_done).map(|call| call.returned_ns).collect();
     times.sort_unstable();
+    let is_near =
+        |pair: &&[u64]| Duration::from_nanos(pair[0]) < killed + DYING_MAX && Duration::from_nanos(pair[1]) > killed;
     #[expect(clippy::cast_precision_loss, reason = "a figure to look at")]
-    times.windows(2).map(|pair| pair[1] - pair[0]).max().map(|gap| gap as f64 / 1e6)
+    times.windows(2).filter(is_near).map(|pair| pair[1] - pair[0]).max().map(|gap| gap as f64 / 1e6)
 }
 
 /// Returns how the replicas differ, once all of them have executed everything.
@@ -381,3 +384,5 @@ fn compare(nodes: &mut Nodes) -> Vec<String> {
 pub(crate) const ROUND_TRIP_MS_MAX: u64 = 250;
 /// How long the clients continue after the recovery.
 const AFTERWARDS: Duration = Duration::from_millis(200);
+/// How long after a kill the pause may begin. The node restarts later.
+const DYING_MAX: Duration = Duration::from_millis(15);

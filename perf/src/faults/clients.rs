@@ -74,7 +74,7 @@ pub struct Load {
     pub clients: usize,
     /// The seed of their requests.
     pub seed: u64,
-    /// An additional client that increments this key through this node.
+    /// An additional client that increments this key through this node, and reads another key of its slot.
     pub probe: Option<(String, u16)>,
 }
 
@@ -96,6 +96,11 @@ impl Clients {
     #[must_use]
     pub fn done(&self) -> u64 {
         self.shared.done.load(Ordering::Relaxed)
+    }
+
+    /// Returns the time from which their history counts.
+    pub(super) fn began(&self) -> Instant {
+        self.shared.began
     }
 
     /// Stops them, and returns their history.
@@ -140,9 +145,12 @@ fn run_client(number: usize, load: &Load, shared: &Shared, stop: &StopSignal) ->
     if let Some((_, node)) = probe {
         session = Session { is_native: false, node: *node, is_probe: true, ..session };
     }
-    let (mut calls, mut written) = (Vec::new(), 0);
+    let (mut calls, mut written) = (Vec::<Call>::new(), 0);
     while !stop.is_set() {
         let (key, question) = match probe {
+            Some((key, _)) if calls.len().is_multiple_of(PROBES_PER_READ) => {
+                (format!("register:{{{key}}}"), Question::Get)
+            }
             Some((key, _)) => (key.clone(), Question::Increment),
             None => draw(&mut rng, load.round, &mut || {
                 written += 1;
@@ -154,7 +162,7 @@ fn run_client(number: usize, load: &Load, shared: &Shared, stop: &StopSignal) ->
             Ending::Unknown(_) | Ending::Refused(_) => PAUSE_LOST,
             Ending::Written(_) | Ending::Read(_) | Ending::Sum(..) => {
                 shared.done.fetch_add(1, Ordering::Relaxed);
-                PAUSE
+                if probe.is_some() { PROBE_PAUSE } else { PAUSE }
             }
         };
         calls.push(call);
@@ -309,6 +317,10 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two requests, to keep histories short enough to check.
 const PAUSE: Duration = Duration::from_millis(2);
+/// Far less than a failover.
+const PROBE_PAUSE: Duration = Duration::from_micros(100);
+/// Enough reads that the leader always holds a read lease.
+const PROBES_PER_READ: usize = 16;
 /// After a failed request.
 const PAUSE_LOST: Duration = Duration::from_millis(10);
 const LAST_ATTEMPTS: u32 = 100;

@@ -48,6 +48,7 @@ pub struct Nodes {
     /// The nodes that were started and not killed.
     processes: BTreeMap<u16, Process>,
     paused: BTreeSet<u16>,
+    killed_at: Option<std::time::Instant>,
     /// Their network.
     pub network: Network,
     folder: TempFolder,
@@ -83,7 +84,7 @@ impl Nodes {
         *SECURITY.write().unwrap_or_else(PoisonError::into_inner) =
             certificates.as_ref().map(Certificates::client).transpose()?;
         let (processes, paused) = Default::default();
-        let mut cluster = Self { shape, processes, paused, network, folder, certificates };
+        let mut cluster = Self { shape, processes, paused, killed_at: None, network, folder, certificates };
         for id in cluster.ids() {
             fs::write(cluster.config_path(id), cluster.config(id)).context("cannot write a configuration")?;
             cluster.spawn(id, "start --create")?;
@@ -148,7 +149,13 @@ impl Nodes {
     /// Kills a node and waits for its exit.
     pub fn kill(&mut self, id: u16) {
         self.paused.remove(&id);
+        self.killed_at = Some(std::time::Instant::now());
         self.processes.remove(&id);
+    }
+
+    /// Returns when a node was last killed, and forgets it.
+    pub(super) fn take_kill_time(&mut self) -> Option<std::time::Instant> {
+        self.killed_at.take()
     }
 
     /// Pauses a node.
