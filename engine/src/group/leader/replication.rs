@@ -96,6 +96,8 @@ pub(in crate::group) struct Replication {
     renew_from: Instant,
     /// The epoch in which it goes on serving after a change, until it has applied the first entry of that change.
     outgoing_epoch: Option<Epoch>,
+    /// Until it is active: the sealed members whose leases it waits for, and when those end.
+    awaited_grants: Vec<(ReplicaId, Instant)>,
 }
 
 /// The last entry and the last renewal that a leader's write-ahead log has, in its ring or synced.
@@ -147,6 +149,7 @@ impl Replication {
             ask_at: None,
             renew_from: Instant(0),
             outgoing_epoch: None,
+            awaited_grants: Vec::new(),
         }
     }
 
