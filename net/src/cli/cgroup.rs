@@ -1,12 +1,21 @@
-//! The limits of this process's control group, as a container or a systemd unit sets them.
+//! The limits of this process's control group, as a container or a systemd unit sets them, and the memory of its host.
 
 use std::path::Path;
 
 use quorate_server::config::Settings;
 use quorate_server::config::units::format_size;
 
+/// Returns the lower of the cgroup's limit and the host's memory.
 pub(super) fn memory_limit_bytes() -> Option<u64> {
-    Limits::read(|path| std::fs::read_to_string(path).ok()).memory_bytes
+    read_memory_limit(|path| std::fs::read_to_string(path).ok())
+}
+
+fn read_memory_limit(read_file: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let host_bytes = read_file(Path::new("/proc/meminfo")).and_then(|text| {
+        let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+        total.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+    });
+    host_bytes.into_iter().chain(Limits::read(read_file).memory_bytes).min()
 }
 
 /// Warns of each limit that the settings exceed.
@@ -81,6 +90,18 @@ mod tests {
             Err(_) => Some(memberships.to_owned()),
         });
         (limits.memory_bytes, limits.millicpus)
+    }
+
+    #[test]
+    fn the_memory_of_the_host_counts_unless_the_cgroup_has_less() {
+        for (max, expected) in [("max", 2048), ("9000", 2048), ("1000", 1000)] {
+            let limit = read_memory_limit(|path| match path.to_str()? {
+                "/proc/meminfo" => Some("MemTotal:        2 kB\nMemFree:         1 kB\n".to_owned()),
+                "/proc/self/cgroup" => Some("0::/\n".to_owned()),
+                _ => path.ends_with("memory.max").then(|| max.to_owned()),
+            });
+            assert_eq!(limit, Some(expected));
+        }
     }
 
     #[test]

@@ -115,7 +115,7 @@ keys![
         Kind::Size { min: MIB, max: 16 * TIB },
         Fallback::Text("4 GiB"),
         "limit on stored data, including writes in flight; writes beyond it get -OOM, deletes are always allowed; \
-         the log and buffers come on top; in a cgroup with a memory limit, the default is lowered to fit",
+         the log and buffers come on top; the default is lowered to fit node.resident_max",
     ),
     key(
         LogMemory,
@@ -168,7 +168,7 @@ keys![
         NodeResidentMax,
         ("node", "resident_max"),
         Kind::Size { min: 1 << 20, max: 1 << 46 },
-        Fallback::Absent("the memory limit of the cgroup, if any"),
+        Fallback::Absent("the memory of the host, or the limit of the cgroup if lower"),
         "limit on the resident size of the process; from seven eighths of it, writes to this node's groups get -OOM",
     ),
     key(
