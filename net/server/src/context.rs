@@ -16,6 +16,7 @@ pub mod facts;
 pub(crate) mod failure;
 pub(crate) mod greeting;
 pub(crate) mod huge_pages;
+pub(crate) mod input_pool;
 pub(crate) mod key_counters;
 pub(crate) mod key_events;
 pub(crate) mod latency;

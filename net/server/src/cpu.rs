@@ -341,6 +341,7 @@ impl Cpu {
             self.shard.retry_releases(&mut self.front);
         }
         self.read_wall_clock();
+        self.buffers.release_large();
         let Self { shard, front, .. } = self;
         stages::follow(shard, front);
         self.departures.maintain(shard, front);

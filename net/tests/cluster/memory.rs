@@ -122,7 +122,7 @@ fn abandoned_transactions_count_as_buffers() {
     let (cluster, value) = (limited_cache(), "x".repeat(500_000));
     let mut requests = b"MULTI\r\n".to_vec();
     (0..16).for_each(|_| push_request(&mut requests, &["SET", "k", value.as_str()]));
-    let mut clients = [1; 8].map(|node| cluster.connect(node));
+    let mut clients = [1; 4].map(|node| cluster.connect(node));
     // One may be closed while it sends.
     clients.iter_mut().for_each(|client| _ = client.try_send_bytes(&requests));
     wait_for_log(&cluster, 1, "disconnected the clients with the largest buffers");
@@ -151,6 +151,37 @@ fn a_nearly_full_node_restarts_without_an_error_or_an_eviction() {
     assert_eq!(client.ask(&["DBSIZE"]), Reply::Int(KEY_COUNT));
     let peak = cluster.node(3).memory_bytes("VmHWM") - cluster.node(3).memory_bytes("RssFile");
     assert!(peak <= RESIDENT_MAX / 8 * 7, "{peak} bytes");
+}
+
+/// The requests together exceed the limit of the node that they are sent to, which passes most on to other threads and nodes.
+#[test]
+fn large_writes_that_are_all_refused_stay_below_the_resident_limit() {
+    let shape = Shape::three().cpus(&[4, 4, 4]).partitions(12).patient().set_text("node", "memory_max", "32 MiB");
+    let cluster = Cluster::start(&shape.set_text("node", "resident_max", &format!("{RESIDENT_MAX} B")));
+    let value = "x".repeat(1_000_000);
+    let requests = ["a", "b", "c", "d"].map(|tag| {
+        let keys: Vec<String> = (0..14).map(|key| format!("{{{tag}}}{key}")).collect();
+        let (mut words, mut request) = (vec!["MSET"], Vec::new());
+        words.extend(keys.iter().flat_map(|key| [key.as_str(), value.as_str()]));
+        push_request(&mut request, &words);
+        request
+    });
+    std::thread::scope(|scope| {
+        for request in requests.iter().cycle().take(24) {
+            let mut client = cluster.connect(1);
+            scope.spawn(move || {
+                client.send_bytes(request);
+                let reply = client.receive();
+                assert!(reply.is_error("OOM") || reply.is_error("OVERLOAD"), "{reply:?}");
+            });
+        }
+        assert_eq!(cluster.connect(1).ask(&["GET", "{a}0"]), Reply::Nil);
+    });
+    for node in 1..=3 {
+        let daemon = cluster.node(node);
+        let peak = daemon.memory_bytes("VmHWM") - daemon.memory_bytes("RssFile");
+        assert!(peak <= RESIDENT_MAX, "node {node} has taken {peak} bytes");
+    }
 }
 
 /// Three nodes that are limited as in a container.

@@ -1,7 +1,7 @@
 //! What the control thread has learned about the memory of this node and of the others, for the CPUs and for operators.
 
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use quorate_engine::time::Instant;
 
 use super::Shared;
 use super::facts::Facts;
+use super::input_pool::InputPool;
 use crate::config::units::format_size;
 
 /// A CPU counts as full when less than this fraction of its share is free. Eviction keeps twice as much free.
@@ -21,6 +22,9 @@ const FULL: u64 = 64;
 const PURGE_TIME: Duration = Duration::from_secs(2);
 /// How long a node may take to free, compact and return what loading or a snapshot has left behind.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
+
+/// A large request is copied about this often before it is answered.
+const REQUEST_COPIES: u64 = 4;
 
 /// An embedded node has none.
 static PURGE_THREAD: OnceLock<Thread> = OnceLock::new();
@@ -35,6 +39,9 @@ pub(crate) struct MemoryView {
     never_compacts: AtomicBool,
     /// What the buffers of all clients may take; 0 without a limit.
     allowance_bytes: AtomicU64,
+    /// By how much the clients of all CPUs exceed twice their parts of that.
+    overrun_bytes: AtomicUsize,
+    input_pool: Arc<InputPool>,
     /// The time until which the resident size may include the buffers of closed clients.
     purged_at: AtomicU64,
     /// The time until which it may include what loading or a snapshot has left behind.
@@ -61,7 +68,26 @@ impl MemoryView {
     /// Allows clients a quarter of what is free below the start of eviction, since a growing buffer leaves copies behind.
     pub(crate) fn review_allowance(&self, resident_bytes: u64, limit_bytes: u64) {
         let free_bytes = (limit_bytes / 16 * 13).saturating_sub(resident_bytes);
-        self.allowance_bytes.store((free_bytes / 4).max(limit_bytes / 32), Ordering::Relaxed);
+        let allowance_bytes = (free_bytes / 4).max(limit_bytes / 32);
+        self.allowance_bytes.store(allowance_bytes, Ordering::Relaxed);
+        self.input_pool.set_capacity(usize::try_from(allowance_bytes / REQUEST_COPIES).unwrap_or(usize::MAX));
+    }
+
+    pub(crate) fn input_pool(&self) -> Arc<InputPool> {
+        Arc::clone(&self.input_pool)
+    }
+
+    /// Changes one CPU's part of the overrun from `part` to `bytes`.
+    pub(crate) fn replace_overrun(&self, part: &mut usize, bytes: usize) {
+        if *part != bytes {
+            self.overrun_bytes.fetch_add(bytes, Ordering::Relaxed);
+            self.overrun_bytes.fetch_sub(std::mem::replace(part, bytes), Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the overrun of the other CPUs, for the one whose own is `part`.
+    pub(crate) fn overrun_beside(&self, part: usize) -> usize {
+        self.overrun_bytes.load(Ordering::Relaxed).saturating_sub(part)
     }
 
     /// Returns what the buffers of all clients may take, if the node has a resident limit.

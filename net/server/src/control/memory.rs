@@ -59,7 +59,12 @@ impl Round {
 
 impl MemoryWatch {
     pub(super) fn new(env: &Env) -> Self {
-        let gauge = env.facts.settings.resident_bytes_max().map(Gauge::new);
+        let limit = env.facts.settings.resident_bytes_max();
+        if let Some(limit) = limit {
+            // Clients may come before the first sample.
+            env.shared.memory.review_allowance(limit, limit);
+        }
+        let gauge = limit.map(Gauge::new);
         Self { gauge, is_full: false, silent: FlatMap::new(), round: Round::none(env.now), sampled: (env.now, 0) }
     }
 

@@ -4,6 +4,7 @@ mod admission;
 pub(super) mod backlog;
 mod budget;
 pub(super) mod clients;
+pub(super) mod intake;
 pub(super) mod native;
 pub(super) mod permissions;
 mod renderings;
@@ -13,6 +14,8 @@ pub(super) mod table;
 pub(super) mod timing;
 pub(super) mod view;
 mod watches;
+
+use std::sync::Arc;
 
 use quorate_client::wire::{self, About, FrameReader, Role, Stage};
 use quorate_engine::ids::{CpuId, GroupId, NodeId, ReplicaId};
@@ -28,11 +31,13 @@ use super::frames;
 use super::peers::lanes::{Lanes, Run, SMALL_BYTES_MAX};
 use crate::context::cluster_time;
 use crate::context::greeting::{self, ListenerKind};
+use crate::context::input_pool::InputPool;
 use crate::io::transport::{Close, ConnId, ListenerId, Outbox, PeerAddr, TransportSettings};
 use admission::Admission;
 use backlog::Backlog;
 use budget::{Budget, Progress, Usage};
 use clients::LastCommands;
+use intake::{Intake, Observed};
 use native::{Native, Party};
 use renderings::Renderings;
 use resp::corks::Corks;
@@ -57,6 +62,7 @@ pub(crate) struct Connections {
     pub(super) ended_watches: EndedWatches,
     pub(super) renderings: Renderings,
     pub(super) last_commands: LastCommands,
+    intake: Intake<ConnId>,
     progress: Progress<ConnId>,
     admission: Admission,
     corks: Corks<ConnId>,
@@ -66,13 +72,14 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    pub(super) fn new(transport: &TransportSettings) -> Self {
+    pub(super) fn new(transport: &TransportSettings, pool: Arc<InputPool>) -> Self {
         Self {
             table: Conns::default(),
             outbox: Outbox::new(transport),
             lanes: Lanes::new(transport),
             backlog: Backlog::new(),
             budget: Budget::new(transport),
+            intake: Intake::new(pool),
             progress: Progress::new(),
             admission: Admission::new(transport.connections_max as usize),
             ended_watches: EndedWatches::default(),
@@ -154,6 +161,7 @@ impl Connections {
             env.shared.client_databases.remove(&env.client_id(conn));
             env.shared.client_commands.remove(&env.client_id(conn));
         }
+        self.intake.forget(conn);
         self.lanes.forget(conn);
         self.table.remove(conn)
     }
@@ -169,8 +177,12 @@ impl Connections {
             }
             Conn::Native(native) => {
                 native.is_congested = false;
+                let peer = native.peer();
                 self.outbox.resume_reading(conn);
-                native.peer()
+                if native.party == Party::Client {
+                    self.throttle_native(conn);
+                }
+                peer
             }
         }
     }
@@ -273,7 +285,10 @@ impl Connections {
         (conn, number, stamp): (ConnId, u64, Stamp),
         response: &Response<'_>,
     ) {
-        if self.table.get(conn).is_some() {
+        if let Some(native) = self.table.native_mut(conn) {
+            if let Some(index) = native.large_requests.iter().position(|large| *large == number) {
+                native.large_requests.remove(index);
+            }
             self.table.record_native_reply(conn);
             if let Some((effect, started)) = stamp.started() {
                 self.timings.push((env, &self.admission), conn, effect, &started);
@@ -389,19 +404,58 @@ impl Connections {
         true
     }
 
-    /// Stops reading from a stalled connection, unless it reads ahead and the budget allows that. Returns whether all input up to
-    /// the end of its stream is now handled.
+    /// Stops reading from a stalled connection, unless it reads ahead and the budget allows that, and from one whose large request
+    /// has to wait. Returns whether all input up to the end of its stream is now handled.
     pub(super) fn throttle(&mut self, conn: ConnId) -> bool {
         let is_congested = self.is_congested(conn);
         let Some(resp) = self.table.resp_mut(conn) else { return false };
+        let is_held = resp.input.is_stalled();
+        let reads_ahead = is_held && resp.reads_ahead(is_congested);
+        // What is read ahead waits for its client, so other clients must not wait for it.
+        let bytes = if reads_ahead { 0 } else { resp.unsubmitted_bytes() };
+        let is_admitted = !self.intake.concerns(bytes)
+            || self.intake.admit(conn, Observed { bytes, is_held, reply: resp.replies.next_sequence() });
         let Some(buffered) = resp.input.stalled_bytes() else { return false };
         let has_room = self.budget.read_ahead(&mut resp.input.read_ahead_bytes, buffered);
-        if resp.input.is_stalled() && !(resp.reads_ahead(is_congested) && has_room) {
+        if !is_admitted || (is_held && !(reads_ahead && has_room)) {
             self.outbox.pause_reading(conn);
         } else {
             self.outbox.resume_reading(conn);
         }
         resp.input.take_end()
+    }
+
+    /// Stops reading from a native client whose large request has to wait.
+    #[inline]
+    pub(super) fn throttle_native(&mut self, conn: ConnId) {
+        let Some(native) = self.table.native_mut(conn) else { return };
+        let bytes = native.reader.as_ref().map_or(0, FrameReader::remainder_bytes);
+        if self.intake.concerns(bytes) {
+            let reply = native.large_requests.last().copied().unwrap_or(u64::MAX);
+            if !self.intake.admit(conn, Observed { bytes, is_held: native.is_congested, reply }) {
+                self.outbox.pause_reading(conn);
+            }
+        }
+    }
+
+    /// Gives the reservations of answered requests and of stalled clients to those that wait.
+    fn review_intake(&mut self, env: &Env) {
+        self.intake.release_answered(|conn, reply| match self.table.get(conn) {
+            Some(Conn::Resp(resp)) => resp.replies.first() >= reply,
+            Some(Conn::Native(native)) => !native.large_requests.contains(&reply),
+            None => true,
+        });
+        let stalled = self.intake.take_stalled(env.now);
+        if self.disconnect(stalled.into_iter()) {
+            env.shared.memory.record_closed(env.now);
+        }
+        while let Some(conn) = self.intake.pop_admitted() {
+            match self.table.get(conn) {
+                Some(Conn::Resp(_)) => self.backlog.push(conn),
+                Some(Conn::Native(native)) if !native.is_congested => self.outbox.resume_reading(conn),
+                Some(Conn::Native(_)) | None => {}
+            }
+        }
     }
 
     /// Closes the clients that exceed the budget. Returns whether there were any. Cost: one pass over the connections.
@@ -417,21 +471,29 @@ impl Connections {
                 }
                 Conn::Native(_) => return None,
             };
-            let bytes = bytes + self.outbox.backlog_bytes(conn);
+            let bytes = bytes.saturating_sub(self.intake.reserved_bytes(conn)) + self.outbox.backlog_bytes(conn);
             if bytes == 0 {
                 return None;
             }
             let is_stalled = self.progress.observe(now, conn, self.outbox.sent_bytes(conn), idle_time);
-            Some(Usage { bytes, is_passive: is_subscriber || is_stalled, conn })
+            Some(Usage { bytes, is_passive: is_subscriber || (is_stalled && !self.intake.is_waiting(conn)), conn })
         });
         let victims = self.budget.victims(clients);
         self.progress.end_pass();
-        if victims.is_empty() {
+        self.disconnect(victims.iter().map(|client| (client.conn, client.bytes)))
+    }
+
+    /// Closes clients to free their buffers, whose sizes are given. Returns whether there were any.
+    fn disconnect(&mut self, clients: impl ExactSizeIterator<Item = (ConnId, usize)>) -> bool {
+        let (count, mut bytes) = (clients.len(), 0);
+        if count == 0 {
             return false;
         }
-        // No last message: it would wait behind the output that is to be freed.
-        victims.iter().for_each(|client| self.outbox.close(client.conn, Close::Now));
-        let (count, bytes) = (victims.len(), victims.iter().map(|client| client.bytes).sum::<usize>());
+        for (conn, own_bytes) in clients {
+            // No last message: it would wait behind the output that is to be freed.
+            self.outbox.close(conn, Close::Now);
+            bytes += own_bytes;
+        }
         tracing::warn!(count, bytes, "disconnected the clients with the largest buffers; see node.resident_max");
         true
     }
@@ -453,6 +515,7 @@ impl Connections {
     pub(super) fn maintain(&mut self, env: &Env) {
         self.backlog.retry_reads();
         self.backlog.lift_pace(env.now);
+        self.review_intake(env);
         self.last_commands.publish_due(env, &mut self.table, env.now);
         self.admission.close_late(env.now, &mut self.outbox, &mut self.table);
         if self.backlog.has_paused() && !env.shared.pause_holds(true, cluster_time::now_ns() / 1000) {
@@ -468,11 +531,15 @@ impl Connections {
         let is_polling = self.backlog.has_reads()
             || self.backlog.has_paused()
             || self.backlog.has_paced()
-            || self.admission.has_refused();
+            || self.admission.has_refused()
+            || self.intake.needs_polling();
         let [handshake_at, publish_at] = [self.admission.next_deadline(), self.last_commands.next_deadline()]
             .map(|at| at.map(|at| at.max(maintenance_at)));
         let poll_at = is_polling.then_some(maintenance_at);
-        [poll_at, handshake_at, publish_at, self.corks.next_deadline()].into_iter().flatten().min()
+        // Other CPUs may need the memory that its clients hold.
+        let holds_memory = self.intake.has_arriving() || self.budget.overrun_bytes() > 0;
+        let check_at = holds_memory.then(|| maintenance_at.saturating_add(intake::CHECK_EVERY));
+        [poll_at, check_at, handshake_at, publish_at, self.corks.next_deadline()].into_iter().flatten().min()
     }
 
     /// Whether all output is sent, and no client is likely to have requests in transit.

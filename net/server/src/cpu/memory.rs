@@ -2,7 +2,7 @@
 //! exceed their budget are closed before a report can evict a key.
 //!
 //! # Bounds
-//! Each maintenance loads three atomics. Once a second it visits the connections and groups.
+//! Each maintenance loads four atomics. Once a second it visits the connections and groups.
 //! It visits the connections more often while they may exceed their budget, and for each report that asks for eviction.
 
 use std::time::Duration;
@@ -32,6 +32,8 @@ pub(super) struct Upkeep {
     compaction: Compaction,
     released_at: Instant,
     reviewed_at: Instant,
+    /// This CPU's part of the node's overrun.
+    overrun_bytes: usize,
     /// Since when every report of this node has asked for eviction.
     excess_since: Option<Instant>,
 }
@@ -91,6 +93,7 @@ impl Upkeep {
     fn review_clients(&mut self, env: &Env, conns: &mut Connections, report: Option<Pressure>) {
         let Some(allowance) = env.shared.memory.allowance_bytes() else { return };
         conns.budget.set_allowance(allowance / u64::from(env.facts.cpu_count));
+        conns.budget.set_overrun_elsewhere(env.shared.memory.overrun_beside(self.overrun_bytes));
         let is_crowded = conns.budget.may_be_exceeded(conns.outbox.queued_bytes_total());
         let interval = if is_crowded { CROWDED_REVIEW_EVERY } else { IDLE_AFTER };
         if env.now.since(self.reviewed_at) >= interval || report.is_some_and(|report| report.excess_bytes > 0) {
@@ -98,6 +101,7 @@ impl Upkeep {
             if conns.close_largest(env.now) {
                 env.shared.memory.record_closed(env.now);
             }
+            env.shared.memory.replace_overrun(&mut self.overrun_bytes, conns.budget.overrun_bytes());
         }
     }
 }

@@ -1,7 +1,10 @@
 //! How much one CPU buffers for its connections.
 //!
 //! Under `node.resident_max`, clients also share an *allowance*, which shrinks with the free memory. Beyond it, congested clients
-//! get no large replies, and the largest of those that backpressure does not reach are closed.
+//! get no large replies, and the largest of those that backpressure does not reach are closed. Active clients may take twice the
+//! allowance. Their *overrun* beyond that leaves room for one reply of the longest size, which all CPUs of the node share.
+//!
+//! Large requests are [bounded before they are read](super::intake).
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -24,6 +27,9 @@ pub(crate) struct Budget {
     each_max: usize,
     total_max: usize,
     allowance: usize,
+    /// The overrun at the last review, and what other CPUs leave for it.
+    overrun: usize,
+    overrun_max: usize,
     /// Replies that wait for earlier ones, on all RESP connections.
     held_bytes: Rc<Cell<usize>>,
     /// Requests that were read ahead, on all RESP connections.
@@ -37,6 +43,8 @@ impl Budget {
             each_max: transport.send_bytes_max,
             total_max: transport.send_total_bytes_max,
             allowance: usize::MAX,
+            overrun: 0,
+            overrun_max: transport.send_bytes_max,
             held_bytes: Rc::default(),
             read_ahead_bytes: 0,
         }
@@ -65,6 +73,20 @@ impl Budget {
             || total > room + room / 2
             || (own > 0 && total > room)
             || (own > self.high_water && total > self.allowance)
+            || total > self.refusal_bytes()
+    }
+
+    /// Returns the output above which no client gets a large reply. It is below the size at which active clients are closed.
+    fn refusal_bytes(&self) -> usize {
+        self.allowance.saturating_mul(2).saturating_add(self.overrun_max / 2)
+    }
+
+    pub(crate) fn set_overrun_elsewhere(&mut self, bytes: usize) {
+        self.overrun_max = self.each_max.saturating_sub(bytes);
+    }
+
+    pub(crate) fn overrun_bytes(&self) -> usize {
+        self.overrun
     }
 
     pub(crate) fn set_allowance(&mut self, bytes: u64) {
@@ -73,22 +95,24 @@ impl Budget {
 
     /// Whether the running totals exceed the allowance. They include peers, and lack incomplete requests and transactions.
     pub(crate) fn may_be_exceeded(&self, queued: usize) -> bool {
-        queued + self.held_bytes.get() + self.read_ahead_bytes > self.allowance
+        self.overrun > 0 || queued + self.held_bytes.get() + self.read_ahead_bytes > self.allowance
     }
 
-    /// Returns the clients to close, so that the passive ones fit the allowance, and all fit twice that and the longest reply.
-    pub(super) fn victims<C: Ord>(&self, clients: impl Iterator<Item = Usage<C>>) -> Vec<Usage<C>> {
+    /// Returns the clients to close, so that the passive ones fit the allowance, and all fit twice that and the overrun.
+    pub(super) fn victims<C: Ord>(&mut self, clients: impl Iterator<Item = Usage<C>>) -> Vec<Usage<C>> {
         let (mut kept, active): (BinaryHeap<Usage<C>>, BinaryHeap<Usage<C>>) =
             clients.partition(|client| client.is_passive);
         let mut victims = take_largest(&mut kept, self.allowance);
         kept.extend(active);
-        victims.extend(take_largest(&mut kept, self.allowance.saturating_mul(2).saturating_add(self.each_max)));
+        let active_bytes_max = self.allowance.saturating_mul(2);
+        victims.extend(take_largest(&mut kept, active_bytes_max.saturating_add(self.overrun_max)));
+        self.overrun = kept.iter().map(|client| client.bytes).sum::<usize>().saturating_sub(active_bytes_max);
         victims
     }
 
     /// As [`Budget::is_crowded`], for the link to another CPU.
     pub(crate) fn is_link_crowded(&self, bytes: usize) -> bool {
-        bytes > self.total_max / 2
+        bytes > (self.total_max / 2).min(self.refusal_bytes())
     }
 
     /// Whether a connection is near the limit at which it is closed.
@@ -153,6 +177,7 @@ fn take_largest<C: Ord>(clients: &mut BinaryHeap<Usage<C>>, bytes_max: usize) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::context::memory::MemoryView;
 
     fn budget() -> Budget {
         let mut budget = Budget::new(&TransportSettings::default());
@@ -175,6 +200,34 @@ mod tests {
     fn active_clients_have_a_higher_limit_and_cost_no_subscriber_its_connection() {
         assert!(victims(&[1], &[32, 19]).is_empty());
         assert_eq!(victims(&[1], &[32, 20]), [32]);
+    }
+
+    #[test]
+    fn all_cpus_together_overrun_by_at_most_the_longest_reply() {
+        let (mut rng, view) = (fastrand::Rng::with_seed(1), MemoryView::default());
+        let mut cpus: [(Budget, usize, Vec<usize>); 4] = std::array::from_fn(|_| (budget(), 0, Vec::new()));
+        let mut total_max: usize = 0;
+        for _ in 0..1000 {
+            let (budget, part, clients) = &mut cpus[rng.usize(..4)];
+            clients.retain(|_| rng.u8(..8) > 0);
+            clients.extend((0..3).map(|_| rng.usize(..16 << 20)));
+            budget.set_overrun_elsewhere(view.overrun_beside(*part));
+            let usages = clients.iter().enumerate().map(|(conn, &bytes)| Usage { bytes, is_passive: false, conn });
+            budget.victims(usages).iter().for_each(|client| clients[client.conn] = 0);
+            view.replace_overrun(part, budget.overrun_bytes());
+            total_max = total_max.max(cpus.iter().flat_map(|(_, _, clients)| clients).sum::<usize>());
+        }
+        assert!(((4 * 20) << 20..=(4 * 20 + 32) << 20).contains(&total_max), "{total_max}");
+    }
+
+    #[test]
+    fn large_replies_and_records_are_refused_before_active_clients_are_closed() {
+        let mut budget = budget();
+        let refusals =
+            |budget: &Budget, mib: usize| [budget.is_crowded(0, mib << 20), budget.is_link_crowded(mib << 20)];
+        assert_eq!([refusals(&budget, 36), refusals(&budget, 37)], [[false; 2], [true; 2]]);
+        budget.set_overrun_elsewhere(32 << 20);
+        assert_eq!([refusals(&budget, 20), refusals(&budget, 21)], [[false; 2], [true; 2]]);
     }
 
     #[test]

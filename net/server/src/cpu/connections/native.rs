@@ -38,6 +38,8 @@ pub(crate) struct Native {
     pub(crate) received_sources: Sources,
     /// The request number and the chain of the last write that the peer has announced.
     pub(crate) announced_chain: (u64, Chain),
+    /// The numbers of a client's unanswered requests that may have a reservation, in their order of arrival.
+    pub(crate) large_requests: Vec<u64>,
 }
 
 /// Who is at the other end.
@@ -75,6 +77,7 @@ impl Native {
             sent_sources,
             received_sources,
             announced_chain: (0, Chain::NONE),
+            large_requests: Vec::new(),
         }
     }
 

@@ -301,6 +301,10 @@ impl Host<Origin> for Front {
 
     /// The record holds the frame, and then the three bytes of the chain.
     fn pass(&mut self, cpu: CpuId, token: Token, task: &Task<'_>, (connection, chain): (Connection, Chain)) -> bool {
+        // Other nodes may have more memory for large requests than this one.
+        if task.bytes.len() > SMALL_BYTES_MAX && self.conns.budget.is_link_crowded(self.mailboxes.large_bytes(cpu)) {
+            return false;
+        }
         self.mailboxes.try_send(cpu, RecordKind::Frame, |out| {
             frames::encode_passed(out, token, task, connection);
             out.extend_from_slice(&chain.0);

@@ -6,7 +6,7 @@
 //! # Bounds
 //! A ring holds [`RING_BYTES`], and a side queue [`LARGE_MAX`] records. Further records wait in a backlog, in order.
 //! Requests are refused with `OVERLOAD` once it holds another ring of requests and answers. The number of requests in
-//! flight bounds the answers, and large ones are refused while [`Link::large_bytes`] exceeds the sender's budget.
+//! flight bounds the answers. Large requests and answers are refused while [`Link::large_bytes`] exceeds the sender's budget.
 //! Broadcasts beyond the link's share of [`BROADCAST_BYTES_MAX`] are replaced by one [`RecordKind::Overflow`].
 //!
 //! # Threads

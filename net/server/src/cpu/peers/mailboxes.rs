@@ -5,6 +5,9 @@ use quorate_engine::time::Instant;
 
 use super::links::{Link, RecordKind};
 
+/// Capacity that is kept for encoding records: enough for a value of the default limit.
+const KEPT_BYTES_MAX: usize = 4 << 20;
+
 #[derive(Debug)]
 pub(crate) struct Mailboxes {
     own: CpuId,
@@ -67,6 +70,13 @@ impl Mailboxes {
 
     pub(crate) fn flush(&mut self) {
         self.links.iter_mut().for_each(|link| link.flush(self.own));
+    }
+
+    /// Frees the capacity that a large record has needed.
+    pub(crate) fn release_buffer(&mut self) {
+        if self.record.capacity() > KEPT_BYTES_MAX {
+            self.record = Vec::new();
+        }
     }
 
     /// Whether records wait to be received or sent.

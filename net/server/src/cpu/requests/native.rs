@@ -20,6 +20,7 @@ use quorate_resp::plan::PlanError;
 use super::handshake;
 use crate::access::User;
 use crate::context::exchange::calls::CallId;
+use crate::cpu::connections::intake::LARGE_BYTES;
 use crate::cpu::connections::native::Party;
 use crate::cpu::connections::permissions;
 use crate::cpu::connections::timing::Stamp;
@@ -61,6 +62,9 @@ pub(crate) fn receive(shard: &mut Shard, front: &mut Front, conn: ConnId, bytes:
         native.reader = Some(reader);
         if !front.env.is_leaving() {
             native.active_at = front.env.now;
+        }
+        if native.party == Party::Client {
+            front.conns.throttle_native(conn);
         }
     }
 }
@@ -161,6 +165,10 @@ impl Handler<'_> {
             (Body::Request(request), Party::Client) => {
                 let unwrapped = Unwrapped::of(request);
                 let (number, stamp) = (request.head.number, Stamp::of(unwrapped.inner(), front.env.now));
+                // The frame is a little longer than its command.
+                if request.encoded.len() > LARGE_BYTES / 2 {
+                    front.conns.table.native_mut(conn)?.large_requests.push(number);
+                }
                 let origin = Origin::Native { conn, number, stamp, chain: Chain::from_epoch(epoch) };
                 serve_client(self.shard, front, (origin, user.as_deref()), (group, &unwrapped));
             }

@@ -4,7 +4,8 @@
 //! A connection that owes `limits.pipeline_max` replies, or does not read them, has no further requests executed. Up to
 //! `limits.output_max` of its input is still buffered, so that a client that writes a whole pipeline before it reads does not
 //! deadlock. A connection that lets `limits.output_max` of output pile up (subscribers can) is closed, and a longer reply is
-//! refused; see `budget`. Connections with long pipelines take turns; see `backlog`.
+//! refused; see `budget`. Connections with long pipelines take turns; see `backlog`. So do large requests when memory is short; see
+//! `intake`.
 
 mod plain;
 
@@ -44,6 +45,8 @@ use crate::cpu::subscriptions::fan_out::FanOut;
 use crate::io::transport::ConnId;
 use plain::ReadBatch;
 
+const TRANSLATED_BYTES_KEPT: usize = 1 << 20;
+
 /// Reused by all connections of a CPU.
 pub(crate) struct Buffers {
     scratch: Scratch,
@@ -68,6 +71,14 @@ impl Buffers {
         Self {
             scratch: Scratch { parts, reply: Vec::new(), reads: ReadBatch::default(), ranges: Vec::new() },
             prefixer: Prefixer::default(),
+        }
+    }
+
+    /// Frees the copies of a large request, which would otherwise stay until the next request of this CPU.
+    pub(crate) fn release_large(&mut self) {
+        self.scratch.parts.clear();
+        if !self.prefixer.try_shrink_to(TRANSLATED_BYTES_KEPT) {
+            self.prefixer = Prefixer::default();
         }
     }
 }

@@ -106,6 +106,13 @@ impl Resp {
         true
     }
 
+    /// Returns the size of the input that it has yet to submit: unhandled bytes and the open transaction.
+    #[inline]
+    pub(crate) fn unsubmitted_bytes(&self) -> usize {
+        let Some(reader) = &self.input.reader else { return 0 };
+        reader.bytes.len() - reader.handled + self.transaction.queued_bytes()
+    }
+
     /// Whether input should be read and buffered behind a stalled request.
     ///
     /// Many clients send a whole pipeline before they read a reply, and would otherwise deadlock once the output is congested.

@@ -142,8 +142,10 @@ pub(crate) enum Action {
 
 impl TransactionState {
     /// Returns the size of the queued commands.
+    #[inline]
     pub(super) fn queued_bytes(&self) -> usize {
-        self.queue.bytes.len()
+        let Queue { commands, bytes, ranges, .. } = &self.queue;
+        bytes.len() + size_of_val(ranges.as_slice()) + size_of_val(commands.as_slice())
     }
 
     pub(crate) fn is_open(&self) -> bool {
