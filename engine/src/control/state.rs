@@ -22,6 +22,7 @@
 
 mod cutover;
 mod cuts;
+mod forecast;
 mod founding;
 mod groups;
 mod machines;
@@ -46,6 +47,7 @@ use crate::base::planted;
 use crate::control::types::journal::{Event, Journal};
 use crate::control::types::keyspace::Keyspace;
 use crate::control::types::operation::{Decision, Left, Outcome, Refusal};
+use crate::control::types::order::Order;
 use crate::control::types::passwords::Passwords;
 use crate::control::types::record::{ConfigUpdate, Record};
 use crate::control::types::reserved::{Change, Write};
@@ -493,6 +495,9 @@ impl State {
             Change::SetPassword { key, change } => Ok(self.change_password(caller.node, key, change, happened)),
             Change::AcceptLoss(losses) => Ok(self.accept_losses(losses, happened)),
             Change::Finalize(version, write) => self.finalize(version).and_then(|()| self.store(write, happened)),
+            Change::Place(Ok(Order::Drain { node, targets })) if self.feature_version >= FeatureVersion::V7 => {
+                self.drain(node, true, &targets, happened).map(Outcome::Draining).map_err(Refusal::from)
+            }
             Change::Place(order) => {
                 order.and_then(|order| self.execute(order, happened)).map(|()| Outcome::Reported).map_err(Refusal::from)
             }
@@ -514,7 +519,7 @@ impl State {
                 Ok(Outcome::Announced)
             }
             Change::Drain { node, is_wanted } => {
-                self.drain(node, is_wanted, happened).map(Outcome::Draining).map_err(Refusal::from)
+                self.drain(node, is_wanted, &[], happened).map(Outcome::Draining).map_err(Refusal::from)
             }
             Change::Remove(node) => {
                 self.remove(node, happened).map(|()| Outcome::Removed { node }).map_err(Refusal::from)

@@ -115,6 +115,11 @@ fn distant_nodes_resume_writes_in_time_after_a_kill_of_the_core_leader() {
 }
 
 #[test]
+fn five_nodes_replace_a_dead_one_and_survive_the_next() {
+    assert!(sim::run_drill(Drill::LoseTwoNodes, 5, Layout::Uniform(1), 1).operations > 0);
+}
+
+#[test]
 fn distant_nodes_serve_all_keys_in_time_after_a_cut() {
     assert!(sim::run_drill(Drill::CutAtCoreLeader, 3, Layout::OneFar(80), 1).operations > 0);
 }

@@ -81,6 +81,7 @@ mod rebalancing;
 mod redis_tools;
 mod relays;
 mod released_ids;
+mod repair;
 mod resending;
 #[path = "../support/resp.rs"]
 mod resp;

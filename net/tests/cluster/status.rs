@@ -53,6 +53,7 @@ fn the_plan_counts_and_waits_for_groups_that_change_their_quorum() {
     let configure = |n, w| cluster.connect(1).ask(&["QUORUM", "CONFIG", "N", n, "R", "3", "W", w]);
     let plan = |flag| verb(&cluster, &["partition", "plan", flag], 1).1;
     until("node 4 has joined", || (!plan("--json").contains(r#""planned_count":0"#)).then_some(()));
+    until("every node has reported its room", || (crate::rebalancing::rows(&cluster, "LOAD").len() == 4).then_some(()));
     cluster.node(4).pause();
     assert_eq!(configure("4", "3"), Reply::ok());
     assert!(plan("--json").contains(r#""reconfiguring_count":4"#));

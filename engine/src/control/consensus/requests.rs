@@ -13,6 +13,7 @@ use crate::control::policy::planner::{NotLost, Planner};
 use crate::control::state::{Activation, Command, Planned, Resumption, Saved, State};
 use crate::control::types::keyspace::{self, Stored};
 use crate::control::types::operation::{Decision, Operation, Outcome, Refusal, Scope};
+use crate::control::types::order::OrderError;
 use crate::control::types::record::Ask;
 use crate::control::types::reserved::{Query, Request, needs_version};
 use crate::control::types::roster::RosterError;
@@ -130,7 +131,12 @@ impl<S: CoreStore> Core<S> {
                 Request::Place(order) => keyspace::check(&key, &value)
                     .map_err(Refusal::from)
                     .and_then(|()| Ok(self.balancer.check(state, now, &order?)?)),
-                Request::Locate(_) | Request::Other => keyspace::check(&key, &value).map_err(Refusal::from),
+                Request::Configure if keyspace::check(&key, &value).is_ok() => {
+                    return self.admit(now, (from, number), Decision::Set { key, value, version });
+                }
+                Request::Configure | Request::Locate(_) | Request::Other => {
+                    keyspace::check(&key, &value).map_err(Refusal::from)
+                }
             }
             .map(|()| Decision::Set { key, value, version }),
             Operation::Delete { key, version } => Ok(Decision::Delete { key, version }),
@@ -143,7 +149,9 @@ impl<S: CoreStore> Core<S> {
                 return self.follow(now, (from, number), Ruling::Answer(Outcome::Announced));
             }
             Operation::Announce(listeners) => Ok(Decision::Announce(listeners)),
-            Operation::Drain { node, is_wanted } => Ok(Decision::Drain { node, is_wanted }),
+            Operation::Drain { node, is_wanted } => {
+                return self.admit(now, (from, number), Decision::Drain { node, is_wanted });
+            }
             Operation::Remove { node } if self.settings.nodes.contains(&node) => {
                 Err(RosterError::CoreNode { node }.into())
             }
@@ -155,6 +163,21 @@ impl<S: CoreStore> Core<S> {
         };
         let ruling = decision.map_or_else(|refusal| Ruling::Answer(Outcome::Refused(refusal)), Ruling::Propose);
         self.follow(now, (from, number), ruling);
+    }
+
+    /// Proposes a decision that may assign replicas, if their nodes have room.
+    fn admit(&mut self, now: Instant, request: (ReplicaId, u64), decision: Decision) {
+        let (Role::Leader(leadership), Some(state)) = (&self.role, &self.state) else { return };
+        // An undecided operation may take the same room, or be this one. The sender retries.
+        if leadership.proposed.iter().any(|proposal| matches!(proposal, Proposal::Operation(..))) {
+            return;
+        }
+        let ruling = match self.balancer.admit(state, now, decision) {
+            Ok(decision) => Ruling::Propose(decision),
+            Err(OrderError::Unreported(_)) => Ruling::Wait,
+            Err(error) => Ruling::Answer(Outcome::Refused(error.into())),
+        };
+        self.follow(now, request, ruling);
     }
 
     fn follow(&mut self, now: Instant, (caller, number): (ReplicaId, u64), ruling: Ruling) {

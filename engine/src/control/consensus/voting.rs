@@ -9,6 +9,7 @@ use crate::base::time::Instant;
 use crate::control::state::State;
 use crate::control::types::directory::Directory;
 use crate::control::types::operation::{Decision, Operation, Outcome, Refusal};
+use crate::control::types::order::OrderError;
 use crate::control::types::roster::RosterError;
 use crate::control::types::voters::{NextVoters, VOTERS_MAX, VoterChange, VoterError};
 use crate::util::flat::FlatMap;
@@ -91,10 +92,13 @@ impl<S: CoreStore> Core<S> {
         Some(state.directory(self.core_config.number, self.core_config.stores.keys().copied().collect()))
     }
 
-    /// Returns the operation that gives a cluster of one node three replicas and voters, once it has the nodes for that.
+    /// Returns the operation that gives a cluster of one node three replicas and voters, once it has the nodes for that; or
+    /// why they cannot take the replicas yet.
     #[must_use]
-    pub fn growth_step(&self) -> Option<Operation> {
-        Some(self.state.as_ref()?.growth(&self.settings.nodes)?.operation())
+    pub fn growth_step(&self, now: Instant) -> Option<Result<Operation, OrderError>> {
+        let state = self.state.as_ref()?;
+        let growth = state.growth(&self.settings.nodes)?;
+        Some(self.balancer.check_copies(state, now, &state.copies_for_growth()).map(|()| growth.operation()))
     }
 
     pub(super) fn rule_on_voters(&mut self, now: Instant, change: Option<VoterChange>) -> Ruling {

@@ -9,6 +9,8 @@
 //! core goes on where the last one stopped. A group that was moved for its load or by an operator is *pinned*: it counts where it
 //! was before, so that evening out the counts neither undoes the move nor compensates for it.
 //!
+//! Replacing the replicas of a dead node comes before all that. Every move needs room on its target.
+//!
 //! For a leader, the first of these decides: a pin or a drain, the preferences of the [`LeaderPolicy`], the node of its clients,
 //! a near quorum, load, counts. The ends of a cut link are given no leaders; the planner takes away those that they have.
 //!
@@ -18,11 +20,15 @@
 //! # Bounds
 //! One move per group at a time, `COPIES_PER_NODE_MAX` copies to one node, and `TRANSFERS_MAX` changes of leader alone.
 
+mod admission;
 mod clients;
 pub mod layout;
 mod leaders;
 mod load;
+mod repair;
+mod room;
 mod stability;
+mod targets;
 
 use core::time::Duration;
 
@@ -34,14 +40,19 @@ use crate::control::policy::detector::Detector;
 use crate::control::policy::network::Reach;
 use crate::control::policy::planner::Planner;
 use crate::control::state::State;
+use crate::control::types::operation;
 use crate::util::flat::{FlatMap, FlatSet};
 
+use admission::Admission;
 use layout::{Holder, Placed};
-use load::{Loads, Room};
+use load::Loads;
+use repair::Repairs;
+use room::Room;
 use stability::Stability;
 
 pub use leaders::{LeaderPolicy, Preference};
 pub use load::{CpuReport, LoadReport};
+pub use repair::{Repair, RepairStatus};
 
 pub use crate::control::types::order::{Cause, Decision, Move, Order, OrderError, Reshape, Transfer};
 pub use crate::control::types::reserved::{Query, describe};
@@ -58,7 +69,7 @@ const PLANNED_SHOWN_MAX: usize = 1000;
 /// The balancer's configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct BalanceSettings {
-    /// Whether it moves anything by itself.
+    /// Whether it evens out counts and load.
     pub is_automatic: bool,
     /// Whether it may split a group that overloads a CPU by itself, and merge the parts later.
     pub may_split: bool,
@@ -68,6 +79,8 @@ pub struct BalanceSettings {
     pub cool_down: Duration,
     /// How long a change or an overload must last before the balancer acts on it.
     pub settle: Duration,
+    /// How long a node must be down before its replicas are replaced.
+    pub repair_after: Duration,
 }
 
 impl Default for BalanceSettings {
@@ -78,6 +91,7 @@ impl Default for BalanceSettings {
             capacity_percent: 90,
             cool_down: Duration::from_secs(60),
             settle: Duration::from_secs(2),
+            repair_after: Duration::from_secs(60),
         }
     }
 }
@@ -109,6 +123,8 @@ pub struct Balancer {
     policy: LeaderPolicy,
     loads: Loads,
     stability: Stability,
+    repairs: Repairs,
+    admission: Admission,
     reach: Reach,
     /// The groups that nodes cannot lead. A move there would fail, and lengthen the node's back-off beyond its recovery.
     declined: FlatSet<(NodeId, GroupId)>,
@@ -147,7 +163,7 @@ impl Balancer {
 
     /// Forgets what it has observed as the leader of the core.
     pub fn restart(&mut self) {
-        (self.stability, self.idle) = Default::default();
+        (self.stability, self.repairs, self.idle) = Default::default();
     }
 
     /// Returns what to do next, if anything. To be called often, and only after the previous order has ended.
@@ -164,6 +180,10 @@ impl Balancer {
         }
         // A failed move is taken back even while paused: its group would be left with a replica too few.
         let mut decisions = self.reverts(state, now);
+        if decisions.is_empty() && self.repairs.is_due(state, now) {
+            let holders = self.holders(state, now);
+            decisions = self.repairs.step(&settings, now, state, (&self.loads, &holders));
+        }
         if decisions.is_empty() && !self.is_paused(state) && self.stability.are_nodes_settled(now) {
             if let Some(merge) = self.loads.merge(&settings, now, state) {
                 return Some(decide(state, vec![merge]));
@@ -203,6 +223,8 @@ impl Balancer {
         match *order {
             Order::MoveReplica(group, transfer) => self.loads.room(state, now).check(group, transfer.to),
             Order::Reshape(Reshape::Merge { first, second }) => self.loads.room(state, now).check_merge(first, second),
+            // Only the leader of the core chooses the targets of a drain.
+            Order::Drain { .. } => Err(OrderError::Malformed),
             Order::Reshape(_)
             | Order::Decide(_)
             | Order::MoveLeader(..)
@@ -211,6 +233,33 @@ impl Balancer {
             | Order::Adopt(_)
             | Order::RecordCuts(_) => Ok(()),
         }
+    }
+
+    /// Checks that each of these groups fits its node.
+    pub(in crate::control) fn check_copies(
+        &self,
+        state: &State,
+        now: Instant,
+        copies: &[(GroupId, NodeId)],
+    ) -> Result<(), OrderError> {
+        self.loads.room(state, now).check_all(copies)
+    }
+
+    /// Returns what to propose for a decision that may assign replicas, if they fit their nodes.
+    pub(in crate::control) fn admit(
+        &mut self,
+        state: &State,
+        now: Instant,
+        decision: operation::Decision,
+    ) -> Result<operation::Decision, OrderError> {
+        let holders = self.holders(state, now);
+        self.admission.admit((&self.loads, &holders), state, now, decision)
+    }
+
+    /// Returns what becomes of the replicas of each node that is down, as of the last step.
+    #[must_use]
+    pub fn repairs(&self) -> &[Repair] {
+        self.repairs.findings()
     }
 
     /// Answers a read of the core's keys, if it is a [`Query`].

@@ -19,6 +19,9 @@ pub struct Tolerance {
     pub groups: usize,
     /// What would raise the lower of the two, a sentence each.
     pub remedies: Vec<String>,
+    /// What becomes of the replicas of each node that is down, a sentence each. Only the leader of the core can tell.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repairs: Vec<String>,
 }
 
 /// The nodes, as one voter sees them.
@@ -57,13 +60,14 @@ impl Tolerance {
         let of_groups = (groups <= core).then(|| group_remedy(state, groups, &down, able.len()));
         let mut remedies: Vec<String> = of_core.into_iter().chain(of_groups).collect();
         remedies.dedup();
-        Self { core, groups, remedies }
+        Self { core, groups, remedies, repairs: Vec::new() }
     }
 
     /// Returns the tolerance of a node which reaches no majority of the core.
     #[must_use]
     pub fn without_core() -> Self {
-        Self { core: 0, groups: 0, remedies: vec!["start or reconnect a majority of the core nodes".to_owned()] }
+        let remedies = vec!["start or reconnect a majority of the core nodes".to_owned()];
+        Self { core: 0, groups: 0, remedies, repairs: Vec::new() }
     }
 
     /// Returns how many nodes may fail.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use crate::base::ids::NodeId;
+use crate::base::ids::{GroupId, NodeId};
 use crate::control::types::directory::{Applicants, Directory, Listing, Location};
 use crate::control::types::journal::Event;
 use crate::control::types::operation::{Outcome, Refusal};
@@ -84,6 +84,12 @@ impl State {
             .then(|| VoterChange::Grow(new.take(GROWN_LEN.saturating_sub(voters.len())).collect()))
     }
 
+    /// Returns each group that the [growth](Self::growth) would have a node copy.
+    pub(in crate::control) fn copies_for_growth(&self) -> Vec<(GroupId, NodeId)> {
+        let mut after = self.clone();
+        if after.configure(grown()).is_ok() { self.copies_until(&after) } else { Vec::new() }
+    }
+
     pub(super) fn locate(&mut self, node: NodeId, location: Location) -> Outcome {
         let announced = self.roster.listeners().get(&node).map(Listing::from);
         let first = || announced.unwrap_or_else(|| Listing { location: location.clone(), former: Vec::new() });
@@ -112,7 +118,7 @@ impl State {
             return Err(RosterError::NoNode { node: *node }.into());
         }
         if next.grows && self.quorum_config.is_none() {
-            self.configure(QuorumConfig::initial(GROWN_LEN, GROWN_LEN / 2 + 1))?;
+            self.configure(grown())?;
         }
         let names: Vec<String> = next.stores.keys().map(NodeId::to_string).collect();
         let version = self.keyspace.set(key, names.join(" ").as_bytes(), None)?;
@@ -121,4 +127,8 @@ impl State {
         self.membership.next_stores = Some(next.stores);
         Ok(Outcome::Reported)
     }
+}
+
+fn grown() -> QuorumConfig {
+    QuorumConfig::initial(GROWN_LEN, GROWN_LEN / 2 + 1)
 }

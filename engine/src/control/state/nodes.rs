@@ -5,6 +5,7 @@ use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use crate::base::planted;
 use crate::control::types::journal::Event;
 use crate::control::types::operation::Left;
+use crate::control::types::order::{Move, Transfer};
 use crate::control::types::roster::{RegistrationError, RosterError, place};
 use crate::util::flat::FlatSet;
 
@@ -81,11 +82,12 @@ impl State {
         nodes
     }
 
-    /// Starts or ends the drain of a node.
+    /// Starts or ends the drain of a node. A group without a usable entry in `targets` goes to the node with the fewest groups.
     pub(super) fn drain(
         &mut self,
         node: NodeId,
         is_wanted: bool,
+        targets: &[(GroupId, NodeId)],
         happened: &mut Vec<Event>,
     ) -> Result<Left, RosterError> {
         if !self.nodes.contains_key(&node) {
@@ -113,12 +115,24 @@ impl State {
         }
         if self.roster.set_draining(node, is_wanted) {
             happened.push(if is_wanted { Event::DrainBegan { node } } else { Event::DrainEnded { node } });
+            targets.iter().for_each(|&(group, to)| self.reassign(group, Transfer { from: node, to }));
             self.place();
             if is_wanted && self.left(node).held == 0 {
                 happened.push(Event::Drained { node });
             }
         }
         Ok(self.left(node))
+    }
+
+    /// Gives a replica of a draining node to another node, if that can still take it.
+    fn reassign(&mut self, group: GroupId, moved: Transfer) {
+        if self.check_move(&Move { group, replica: Some(moved), leader: None }).is_ok()
+            && let Some(group) = self.placement_mut(group)
+        {
+            let mut nodes = group.nodes.clone();
+            moved.apply_to(&mut nodes);
+            group.replace_nodes(nodes);
+        }
     }
 
     /// Takes a node out that holds nothing.

@@ -199,6 +199,8 @@ impl State {
             }
             Order::Reshape(ref reshape) => return self.check_reshape(reshape).map(|()| None),
             Order::RecordCuts(_) if !self.rules().records_cuts() => return Err(OrderError::Malformed),
+            // Where it is valid, it is carried out as a drain and never gets here.
+            Order::Drain { .. } => return Err(OrderError::Malformed),
             Order::Decide(_) | Order::Pause(_) | Order::Adopt(_) | Order::RecordCuts(_) => return Ok(None),
         };
         self.check_move(&step)?;
@@ -231,7 +233,7 @@ impl State {
             self.begin_move(&Decision::new(step, Cause::Operator, String::from("PARTITION MOVE")), happened);
         }
         match order {
-            Order::MoveLeader(..) | Order::MoveReplica(..) => {}
+            Order::MoveLeader(..) | Order::MoveReplica(..) | Order::Drain { .. } => {}
             Order::Unpin(groups) => {
                 for group in groups {
                     let pin = self.placement_mut(group).and_then(|group| group.pin.take());
@@ -262,6 +264,9 @@ impl State {
                         is_allowed && self.check_reshape(reshape).is_ok()
                     } else if *cause == Cause::Revert {
                         self.check_move(&Move { leader: None, ..*step }).is_ok()
+                    } else if *cause == Cause::Repair {
+                        let is_down = step.replica.is_some_and(|moved| self.live_incarnation(moved.from).is_none());
+                        is_down && !self.is_balancing_paused && self.check_move(step).is_ok()
                     } else {
                         is_allowed && !self.is_source(step.group) && self.check_move(step).is_ok()
                     };
@@ -285,12 +290,18 @@ impl State {
                 group.pin.get_or_insert(counted).cause = *cause;
             }
             Cause::Revert => group.pin = None,
+            Cause::Repair => {
+                if let Some((pin, moved)) = group.pin.as_mut().zip(step.replica)
+                    && !pin.nodes.contains(&moved.to)
+                {
+                    moved.apply_to(&mut pin.nodes);
+                }
+            }
             Cause::Placement | Cause::PopularKey | Cause::Clients | Cause::CutLink => {}
         }
-        if let Some(Transfer { from, to }) = step.replica {
-            group.nodes.iter_mut().filter(|node| **node == from).for_each(|node| *node = to);
-            group.nodes.sort();
-            group.newest = Some(to);
+        if let Some(moved) = step.replica {
+            moved.apply_to(&mut group.nodes);
+            group.newest = Some(moved.to);
         }
         let preferred = step.leader.map(|moved| moved.to).or(group.preferred);
         group.preferred = preferred.filter(|node| group.nodes.contains(node) && *node != group.record.active().leader);

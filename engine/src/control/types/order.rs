@@ -20,6 +20,14 @@ pub struct Transfer {
     pub to: NodeId,
 }
 
+impl Transfer {
+    /// Replaces the node that gives by the one that takes, and sorts the nodes.
+    pub(in crate::control) fn apply_to(self, nodes: &mut [NodeId]) {
+        nodes.iter_mut().filter(|node| **node == self.from).for_each(|node| *node = self.to);
+        nodes.sort();
+    }
+}
+
 /// One step of a group: one replica, its leadership, or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Move {
@@ -86,6 +94,8 @@ pub enum Cause {
     Clients,
     /// A link of the leader is cut, and more nodes reach another member.
     CutLink,
+    /// The node of a replica has been down for a long time. Since feature version 7.
+    Repair,
 }
 
 /// A move, split, merge or finding, with the inputs that led to it.
@@ -124,6 +134,13 @@ pub enum Order {
     Adopt(PartitionMap),
     /// Replaces the record of the links that are cut.
     RecordCuts(Vec<(NodeId, NodeId)>),
+    /// Starts a drain whose targets the leader of the core has chosen by their room. Since feature version 7.
+    Drain {
+        /// The node.
+        node: NodeId,
+        /// The node that takes its place in each group.
+        targets: Vec<(GroupId, NodeId)>,
+    },
 }
 
 /// Why an operator's order is refused.
@@ -150,14 +167,16 @@ pub enum OrderError {
     Draining(NodeId),
     /// The target has no room.
     #[error(
-        "OOM node {node} has {free} bytes free for a group of {need}; raise its node.memory_max; nothing was changed"
+        "OOM node {node} lacks {missing} bytes: one of its threads would get {need} and has {free} free; raise its \
+         node.memory_max or add a node; nothing was changed",
+        missing = .need.saturating_sub(*.free)
     )]
     Full {
         /// The target.
         node: NodeId,
-        /// Bytes that the group's CPU there has left.
+        /// Bytes that one CPU there has left.
         free: u64,
-        /// Bytes of the group.
+        /// Bytes of the groups that would move to that CPU.
         need: u64,
     },
     /// The size of the group or the memory of the target is not known.
@@ -229,8 +248,16 @@ pub(in crate::control) fn cut_from(links: &[Ends], node: NodeId) -> impl Iterato
 
 impl Cause {
     /// All of them.
-    pub const ALL: &[Self] =
-        &[Self::Placement, Self::Load, Self::Operator, Self::Revert, Self::PopularKey, Self::Clients, Self::CutLink];
+    pub const ALL: &[Self] = &[
+        Self::Placement,
+        Self::Load,
+        Self::Operator,
+        Self::Revert,
+        Self::PopularKey,
+        Self::Clients,
+        Self::CutLink,
+        Self::Repair,
+    ];
 
     /// Returns its name in events and metrics.
     #[must_use]
@@ -243,6 +270,7 @@ impl Cause {
             Self::PopularKey => "popular_key",
             Self::Clients => "clients",
             Self::CutLink => "cut_link",
+            Self::Repair => "repair",
         }
     }
 }

@@ -115,6 +115,7 @@ pub(in crate::control) enum Request {
     Locate(Option<Location>),
     RestoreKeys,
     Place(Result<Order, OrderError>),
+    Configure,
     Other,
 }
 
@@ -183,6 +184,7 @@ impl Request {
             LOCATION_KEY => Self::Locate(postcard::from_bytes(value).ok()),
             RESTORE_KEY => Self::RestoreKeys,
             ORDER_KEY => Self::Place(from_json(value).ok_or(OrderError::Malformed)),
+            QUORUM_KEY => Self::Configure,
             _ => Self::Other,
         }
     }
@@ -242,6 +244,11 @@ impl Order {
     #[must_use]
     pub fn operation(&self) -> Operation {
         set(ORDER_KEY, to_json(self))
+    }
+
+    /// Returns the decision by which the core's leader proposes it.
+    pub(in crate::control) fn decision(&self) -> Decision {
+        Decision::Set { key: ORDER_KEY.to_owned(), value: to_json(self), version: None }
     }
 }
 

@@ -4,9 +4,11 @@
 //! 1. no error, election or takeover before its fault, idle or under load;
 //! 2. after a kill, a write of every remaining client within 0.5 s and 15 round trips;
 //! 3. after a cut, a write of every client within 2 s and 15 round trips, and no error from then on;
-//! 4. convergence and linearizable histories in the end, as every seed does.
+//! 4. after the loss of a node, three live members in every group, and then 2 for another node;
+//! 5. convergence and linearizable histories in the end, as every seed does.
 
 use core::cmp::Reverse;
+use core::time::Duration;
 
 use super::key::Asked;
 use super::plan::{Accuracy, MS, Network, Plan};
@@ -15,9 +17,12 @@ use super::swarm::{Feature, Features};
 use super::{End, Event, Report, Scheduled, Sim};
 use crate::base::ids::{Epoch, GroupId, NodeId};
 use crate::config::Config;
+use crate::control::balance::BalanceSettings;
 
 /// How often an idle client sends a request.
 const TICK_NS: u64 = 10 * MS;
+/// Shorter than in the daemon, to keep the drill short.
+const REPAIR_AFTER_NS: u64 = 500 * MS;
 
 /// The fault of a drill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +36,8 @@ pub enum Drill {
     CutAtCoreLeader,
     /// The link between two other nodes is cut.
     CutBetweenCoreFollowers,
+    /// Groups have three replicas on five nodes. A node stays down until they are repaired, and then another is killed.
+    LoseTwoNodes,
 }
 
 struct Run {
@@ -64,7 +71,12 @@ enum Load {
 /// If a requirement is not met. The message names the time, the node and the group.
 #[must_use]
 pub fn run_drill(drill: Drill, node_count: u16, layout: Layout, seed: u64) -> Report {
-    let sim = Sim::new(plan(node_count, layout), seed);
+    let mut plan = plan(node_count, layout);
+    if drill == Drill::LoseTwoNodes {
+        (plan.replicas, plan.write_quorum) = (3, 2);
+        plan.add_balancer();
+    }
+    let sim = Sim::new(plan, seed);
     let round_trip = sim.plan.distances.longest();
     let title = format!("{drill:?} on {node_count} nodes, {layout:?}, seed {seed}");
     let mut run = Run { sim, title, probes: Vec::new() };
@@ -85,6 +97,11 @@ pub fn run_drill(drill: Drill, node_count: u16, layout: Layout, seed: u64) -> Re
         Drill::KillCoreFollower => run.kill(followers[0], 500 * MS + 15 * round_trip),
         Drill::CutAtCoreLeader => run.cut(leader, followers[0], 2_000 * MS + 15 * round_trip),
         Drill::CutBetweenCoreFollowers => run.cut(followers[0], followers[1], 2_000 * MS + 15 * round_trip),
+        Drill::LoseTwoNodes => {
+            let bound_ns = 500 * MS + 15 * round_trip;
+            run.lose(followers[0], REPAIR_AFTER_NS + 1_500 * MS + 30 * round_trip, bound_ns);
+            run.kill(followers[1], bound_ns);
+        }
     }
 
     let mut sim = run.sim;
@@ -120,7 +137,8 @@ impl Run {
     fn start(&mut self, bound_ns: u64) {
         self.advance(bound_ns);
         let nodes: Vec<NodeId> = self.sim.nodes.keys().copied().collect();
-        if !self.sim.core.as_ref().is_some_and(|core| core.is_settled(&nodes)) {
+        let common: &[NodeId] = if self.sim.plan.replicas == nodes.len() { &nodes } else { &[] };
+        if !self.sim.core.as_ref().is_some_and(|core| core.is_settled(common)) {
             self.fail("expected every group to have formed");
         }
         for node in nodes {
@@ -134,6 +152,23 @@ impl Run {
     fn kill(&mut self, node: NodeId, bound_ns: u64) {
         self.sim.end(node, bound_ns + TICK_NS);
         self.expect_writes(&format!("the kill of node {node}"), bound_ns);
+    }
+
+    /// Kills a node, and expects its replicas to be replaced within `bound_ns`. It stays down for `then_ns` longer.
+    fn lose(&mut self, node: NodeId, bound_ns: u64, then_ns: u64) {
+        let (settle, repair_after) = (Duration::from_millis(60), Duration::from_nanos(REPAIR_AFTER_NS));
+        let settings = BalanceSettings { settle, repair_after, ..BalanceSettings::default() };
+        self.sim.core.iter_mut().for_each(|core| core.balancer.configure(settings));
+        self.sim.end(node, bound_ns + then_ns + TICK_NS);
+        self.expect_writes(&format!("the loss of node {node}"), bound_ns);
+        // A group that the balancer is moving on has a fourth member.
+        let is_repaired = |group: &GroupId| {
+            let active = self.sim.core.as_ref().and_then(|core| core.active(*group));
+            active.is_some_and(|active| !active.has_node(node) && active.members.len() >= self.sim.plan.replicas)
+        };
+        if let Some(group) = self.sim.groups().find(|group| !is_repaired(group)) {
+            self.fail(&format!("expected node {node} to have been replaced in group {group}"));
+        }
     }
 
     fn cut(&mut self, one: NodeId, two: NodeId, bound_ns: u64) {

@@ -296,6 +296,9 @@ impl Settings {
         if let Some(Value::Span(cool_down)) = self.value(KeyId::BalanceCoolDown) {
             settings.cool_down = *cool_down;
         }
+        if let Some(Value::Span(repair_after)) = self.value(KeyId::BalanceRepairAfter) {
+            settings.repair_after = *repair_after;
+        }
         settings
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_engine::control::balance::OrderError;
 use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::time::Instant;
 
@@ -16,6 +17,8 @@ const REGISTER_ZONE_EVERY: Duration = Duration::from_secs(1);
 const REPEAT_MACHINE_STEP_AFTER: Duration = Duration::from_secs(1);
 /// The same for this node's configured password.
 const REPORT_PASSWORD_EVERY: Duration = Duration::from_secs(1);
+/// How often a growth is tried for which a node lacks room.
+const RETRY_GROWTH_EVERY: Duration = Duration::from_secs(10);
 /// A balancer's order that could not be submitted in this time is outdated.
 const ORDER_VALID_FOR: Duration = Duration::from_secs(1);
 
@@ -96,8 +99,19 @@ impl Operations {
 
     /// Returns the operation that makes a cluster fault-tolerant which this node has founded by a bare start, if that is due.
     pub(super) fn take_growth(&mut self, env: &Env, core: &LocalCore) -> Option<CoreRequest> {
-        let operation =
-            core.voter().filter(|_| self.grow_at <= env.now && env.facts.settings.is_bare())?.growth_step()?;
+        let voter = core.voter().filter(|_| self.grow_at <= env.now && env.facts.settings.is_bare())?;
+        let operation = match voter.growth_step(env.now)? {
+            Ok(operation) => operation,
+            Err(OrderError::Unreported(_)) => {
+                self.grow_at = env.now.saturating_add(RETRY_EVERY);
+                return None;
+            }
+            Err(error) => {
+                self.grow_at = env.now.saturating_add(RETRY_GROWTH_EVERY);
+                tracing::warn!("cannot grow to three replicas: {error}");
+                return None;
+            }
+        };
         self.grow_at = env.now.saturating_add(2 * ORDER_VALID_FOR);
         tracing::info!("three nodes are up; growing to three replicas and three voters");
         Some(CoreRequest { deadline: env.now.saturating_add(ORDER_VALID_FOR), ..internal(operation) })

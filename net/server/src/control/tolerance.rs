@@ -1,5 +1,9 @@
 //! Keeps this node's count of the failures that the cluster survives. A voter computes it, and the others have it from the leader.
+//! What becomes of the replicas of dead nodes is known only to the leader, which logs it and sends it along.
 
+use std::mem::discriminant;
+
+use quorate_engine::control::balance::{Repair, RepairStatus};
 use quorate_engine::control::tolerance::{Health, Tolerance};
 use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::{NodeId, ReplicaId};
@@ -13,6 +17,10 @@ use super::network::Network;
 pub(super) struct ToleranceFeed {
     /// What the last result was computed from: the core's next event, the nodes, and whether this node led the core.
     inputs: Option<(u64, Health, bool)>,
+    /// What this node has found as the leader.
+    found: Vec<Repair>,
+    /// The leader's findings, in words.
+    repairs: Vec<String>,
 }
 
 impl ToleranceFeed {
@@ -21,8 +29,20 @@ impl ToleranceFeed {
         self.inputs = None;
     }
 
+    /// Takes the result of the leader. A voter has its own count, and takes only the repairs.
+    pub(super) fn adopt(&mut self, env: &Env, core: &LocalCore, tolerance: Tolerance) {
+        if core.voter().is_none() {
+            env.shared.exchange.set_tolerance(tolerance);
+        } else if tolerance.repairs != self.repairs {
+            (self.repairs, self.inputs) = (tolerance.repairs, None);
+        }
+    }
+
     pub(super) fn publish(&mut self, env: &Env, net: &mut Network, core: &LocalCore, own: Option<ReplicaId>) {
         let Some((core, state)) = core.voter().zip(core.state()) else { return };
+        if core.is_leader() {
+            self.record_repairs(core.balancer().repairs());
+        }
         let was_healthy = self.inputs.as_ref().is_some_and(|(_, health, _)| health.silent.is_empty());
         if was_healthy && core.is_resting() && core.silent(env.now).is_empty() {
             return;
@@ -38,13 +58,30 @@ impl ToleranceFeed {
         silent.extend(core.silent(env.now));
         let inputs = (state.journal().next(), Health { voters, voting, silent }, core.is_leader());
         if self.inputs.as_ref() != Some(&inputs) {
-            let tolerance = Tolerance::of(state, &inputs.1);
+            let tolerance = Tolerance { repairs: self.repairs.clone(), ..Tolerance::of(state, &inputs.1) };
             if core.is_leader() && core.directory_version().is_some() {
                 net.send_to_linked(&FromCore::Tolerance(tolerance.clone()), |_| true);
             }
             env.shared.exchange.set_tolerance(tolerance);
             self.inputs = Some(inputs);
         }
+    }
+
+    /// Logs each repair that has reached another stage.
+    fn record_repairs(&mut self, found: &[Repair]) {
+        let repairs: Vec<String> = found.iter().map(Repair::to_string).collect();
+        if repairs == self.repairs {
+            return;
+        }
+        let stage = |repair: &Repair| (repair.node, discriminant(&repair.status));
+        for repair in found.iter().filter(|repair| self.found.iter().all(|known| stage(known) != stage(repair))) {
+            match repair.status {
+                RepairStatus::Waiting(_) => {}
+                RepairStatus::Copying | RepairStatus::Done | RepairStatus::Outage => tracing::info!("{repair}"),
+                _ => tracing::warn!("{repair}"),
+            }
+        }
+        (self.found, self.repairs, self.inputs) = (found.to_vec(), repairs, None);
     }
 }
 

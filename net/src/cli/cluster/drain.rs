@@ -14,7 +14,7 @@ use crate::cli::{Exit, Failure};
 /// Arguments of `quorate drain`.
 ///
 /// Leadership moves first, then other nodes copy the node's groups, and then it leaves them. The drain is refused if no write quorum
-/// would remain. With fewer than `replicas` other nodes, groups keep fewer replicas. A drained node still forwards requests;
+/// would remain, or if the other nodes lack the room. With fewer than `replicas` other nodes, groups keep fewer replicas. A drained node still forwards requests;
 /// restarting it ends the drain.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -38,7 +38,7 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// [`Exit::Unreachable`] if the node that is asked does not answer, [`Exit::NoQuorum`] if too few of the core do or too few nodes would
-/// be left, [`Exit::Failed`] if there is no such node.
+/// be left, [`Exit::Failed`] if there is no such node or too little room.
 pub(crate) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let Arguments { node, wait, cancel, endpoint } = arguments;
     let number = node.to_string();

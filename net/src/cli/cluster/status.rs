@@ -80,12 +80,15 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     Ok(if report.is_serving() && !links.has_cut() { Exit::Done } else { Exit::NoQuorum })
 }
 
-/// Says how many failures the cluster survives, given the status of the core.
+/// Says what becomes of the replicas of dead nodes and how many failures the cluster survives, given the status of the core.
 fn tolerance(core: &Value) -> Option<String> {
     let tolerance: Tolerance = serde_json::from_value(core["tolerance"].clone()).ok()?;
-    let (Tolerance { core, groups, remedies }, failures) = (&tolerance, tolerance.failures());
+    let (Tolerance { core, groups, remedies, repairs }, failures) = (&tolerance, tolerance.failures());
     let (noun, remedies) = (if failures == 1 { "failure" } else { "failures" }, escaped(&remedies.join(", and ")));
-    Some(format!("\ntolerates {failures} node {noun} (core {core}, groups {groups}); to raise it: {remedies}\n"))
+    let repairs: String = repairs.iter().map(|repair| escaped(repair) + "\n").collect();
+    Some(format!(
+        "\n{repairs}tolerates {failures} node {noun} (core {core}, groups {groups}); to raise it: {remedies}\n"
+    ))
 }
 
 /// Gives an error of asking the exit code it means.

@@ -13,9 +13,11 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::clients::Clients;
-use super::layout::{Holder, crowding};
+use super::layout::Holder;
 use super::leaders::rank;
-use super::{BalanceSettings, Cause, Decision, Move, OrderError, Reshape, TRANSFERS_MAX, Transfer};
+use super::room::Room;
+use super::targets::crowding_after;
+use super::{BalanceSettings, Cause, Decision, Move, Reshape, TRANSFERS_MAX, Transfer};
 use crate::base::ids::{GroupId, NodeId, ReplicaId, Slot};
 use crate::base::time::Instant;
 use crate::control::policy::network::Reach;
@@ -61,7 +63,7 @@ pub struct GroupReport {
 }
 
 /// A node and the number of one of its CPUs.
-type Cpu = (NodeId, usize);
+pub(super) type Cpu = (NodeId, usize);
 
 #[derive(Debug, Default)]
 pub(super) struct Loads {
@@ -105,7 +107,7 @@ impl Loads {
     }
 
     /// Returns the CPU of `node` on which `group` lives.
-    fn cpu_of(&self, state: &State, now: Instant, group: GroupId, node: NodeId) -> Option<(Cpu, &CpuLoad)> {
+    pub(super) fn cpu_of(&self, state: &State, now: Instant, group: GroupId, node: NodeId) -> Option<(Cpu, &CpuLoad)> {
         let report = self.fresh(state, now, node)?;
         let number = state.first_of(group).0 as usize % report.len();
         Some(((node, number), &report[number]))
@@ -119,11 +121,17 @@ impl Loads {
 
     /// Returns the memory that is left, beside the groups that are being copied. Cost: one pass over the groups.
     pub(super) fn room<'a>(&'a self, state: &'a State, now: Instant) -> Room<'a> {
-        let mut room = Room { loads: self, state, now, reserved: FlatMap::new() };
-        for record in state.groups() {
-            record.learners().iter().for_each(|learner| room.reserve(record.active().group, learner.node));
-        }
-        room
+        Room::new(self, state, now)
+    }
+
+    /// Returns the bytes of a group, if a leader has reported them.
+    pub(super) fn size_of(&self, group: GroupId) -> Option<u64> {
+        self.sizes.get(&group).copied()
+    }
+
+    /// Whether a report of a node has arrived at `at` or later.
+    pub(super) fn has_reported_since(&self, node: NodeId, at: Instant) -> bool {
+        self.nodes.get(&node).is_some_and(|(_, arrived_at, _)| *arrived_at >= at)
     }
 
     /// Whether every CPU has been far below its capacity for the cool-down.
@@ -215,40 +223,6 @@ impl Loads {
     }
 }
 
-/// The memory of each CPU that moves may take. A follower cannot refuse entries, so nothing else keeps it below its limit.
-pub(super) struct Room<'a> {
-    loads: &'a Loads,
-    state: &'a State,
-    now: Instant,
-    reserved: FlatMap<Cpu, u64>,
-}
-
-impl Room<'_> {
-    pub(super) fn check(&self, group: GroupId, node: NodeId) -> Result<(), OrderError> {
-        let leader = self.state.group(group).map_or(node, |record| record.active().leader);
-        let need = *self.loads.sizes.get(&group).ok_or(OrderError::Unreported(leader))?;
-        let (cpu, load) = self.loads.cpu_of(self.state, self.now, group, node).ok_or(OrderError::Unreported(node))?;
-        let free =
-            load.memory_max.saturating_sub(load.used_bytes).saturating_sub(*self.reserved.get(&cpu).unwrap_or(&0));
-        if need <= free { Ok(()) } else { Err(OrderError::Full { node, free, need }) }
-    }
-
-    /// Checks the nodes that `second` has to move to.
-    pub(super) fn check_merge(&self, first: GroupId, second: GroupId) -> Result<(), OrderError> {
-        let mut targets = self.state.nodes_of(first).iter().filter(|node| !self.state.nodes_of(second).contains(node));
-        targets.try_for_each(|node| self.check(second, *node))
-    }
-
-    pub(super) fn reserve(&mut self, group: GroupId, node: NodeId) {
-        if let Some(((cpu, _), bytes)) =
-            self.loads.cpu_of(self.state, self.now, group, node).zip(self.loads.sizes.get(&group))
-        {
-            let reserved = self.reserved.entry(cpu).or_default();
-            *reserved = reserved.saturating_add(*bytes);
-        }
-    }
-}
-
 fn capacity_of(settings: &BalanceSettings) -> u64 {
     10 * settings.capacity_percent
 }
@@ -333,11 +307,7 @@ impl Relief<'_> {
         if nodes.contains(&to.id) {
             return leads.then(|| (Move { group, replica: None, leader }, self.leader_share(of, to.id)));
         }
-        let crowding_with = |one: NodeId| {
-            let is_holder =
-                |holder: &&Holder| holder.id == one || (holder.id != self.node && nodes.contains(&holder.id));
-            crowding(&self.holders.iter().filter(is_holder).collect::<Vec<_>>())
-        };
+        let crowding_with = |to: NodeId| crowding_after(self.holders, nodes, Transfer { from: self.node, to });
         let may_move =
             to.takes_replicas && room?.check(group, to.id).is_ok() && crowding_with(to.id) <= crowding_with(self.node);
         may_move.then(|| (Move { group, replica: Some(transfer), leader }, self.load.share(of.operations)))

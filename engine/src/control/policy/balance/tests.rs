@@ -31,6 +31,8 @@ struct Cluster {
     report_every: Duration,
     hot_key: Option<String>,
     memory_max: u64,
+    /// A node with another limit.
+    small: Option<(NodeId, u64)>,
     is_copying: bool,
     /// Those with too many keys for a cutover.
     large: Vec<GroupId>,
@@ -41,6 +43,12 @@ struct Cluster {
 impl Cluster {
     fn of_three(groups: u32) -> Self {
         let (slots, nodes) = (SlotMap::new(groups).unwrap(), [1, 2, 3].map(NodeId).to_vec());
+        Self::born(Birth { slots, nodes, replicas: 3, write_quorum: 2 })
+    }
+
+    /// Each node holds six groups.
+    fn of_five() -> Self {
+        let (slots, nodes) = (SlotMap::new(10).unwrap(), [1, 2, 3, 4, 5].map(NodeId).to_vec());
         Self::born(Birth { slots, nodes, replicas: 3, write_quorum: 2 })
     }
 
@@ -58,6 +66,7 @@ impl Cluster {
             report_every: TICK,
             hot_key: None,
             memory_max: 1 << 20,
+            small: None,
             is_copying: true,
             large: Vec::new(),
             unable: None,
@@ -163,7 +172,7 @@ impl Cluster {
             busy_permille: operations,
             operations,
             used_bytes: 0,
-            memory_max: self.memory_max,
+            memory_max: self.small.filter(|(small, _)| *small == node).map_or(self.memory_max, |(_, bytes)| bytes),
             groups,
             sizes,
             ingress,
@@ -371,3 +380,5 @@ fn a_refused_order_names_its_reason_and_changes_nothing() {
 
 mod cutovers;
 mod leaders;
+mod repairs;
+mod rooms;

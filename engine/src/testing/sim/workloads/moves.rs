@@ -55,6 +55,12 @@ impl Plan {
         });
     }
 
+    /// Lets the balancer run, without an overload or an operator.
+    pub(in crate::testing::sim) fn add_balancer(&mut self) {
+        self.is_promoting = true;
+        self.moves = Some(Moves { overloaded: NodeId(0), follows_clients: false, preferred: None });
+    }
+
     /// Lifts every limit and timeout at which a request could fail without a fault.
     pub(in crate::testing::sim) fn prevent_failures(&mut self) {
         (self.network.delay_ns, self.network.slow_permille) = (self.network.delay_ns.min(MS / 4), 0);
@@ -134,7 +140,7 @@ impl Sim {
                 Cause::Operator => self.note(SOMETIMES[2]),
                 Cause::Revert => self.note(SOMETIMES[3]),
                 Cause::Clients => self.note(SOMETIMES[5]),
-                Cause::PopularKey => {}
+                Cause::PopularKey | Cause::Repair => {}
             }
         }
     }

@@ -534,6 +534,13 @@ keys![
         "node ids or zones, in order of preference; a group is led by a member that matches the earliest",
     ),
     key(
+        BalanceRepairAfter,
+        ("balance", "repair_after"),
+        Kind::Span { min: Duration::from_secs(1), max: Duration::from_secs(86_400) },
+        Fallback::Text("60 s"),
+        "how long a node must be down before other nodes replace its replicas",
+    ),
+    key(
         BalanceSplit,
         ("balance", "split"),
         Kind::Flag,

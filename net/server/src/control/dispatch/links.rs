@@ -156,15 +156,14 @@ impl Control {
             }
             FromCore::Updates(batch) => self.handle_updates(batch.0),
             FromCore::Directory(cluster) => self.handle_directory(*cluster),
-            FromCore::Tolerance(tolerance) if core.voter().is_none() => env.shared.exchange.set_tolerance(tolerance),
+            FromCore::Tolerance(tolerance) => self.members.tolerance.adopt(env, core, tolerance),
             FromCore::Activity { node, activity } => self.members.surveyor.record(env, node, *activity),
             FromCore::Beacon(beacon) => self.topology.handle_beacon(env, from, beacon),
             FromCore::LongTurn => env.shared.exchange.post_long_turn(from),
             FromCore::Standalone(listener) => env.shared.record_standalone(from, listener),
             FromCore::Subscribers(report) => env.shared.remote_subscribers.record(from, &report),
-            // A voter has its own count, and the others concern only their link.
-            FromCore::Tolerance(_)
-            | FromCore::Occupied
+            // These concern only their link.
+            FromCore::Occupied
             | FromCore::Ping { .. }
             | FromCore::Survey
             | FromCore::Join(_)
