@@ -15,6 +15,7 @@ pub(crate) mod endpoint;
 mod generate;
 #[doc(hidden)]
 pub mod local_cluster;
+mod logging;
 mod login;
 mod nodes;
 mod redis_files;
@@ -169,7 +170,7 @@ impl Failure {
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => return,
             Self::Output(_) | Self::Verb { .. } => format!("{} {self}\n", paint.text(Tone::Bad, "error:")),
         };
-        eprint!("{}", secrets.hide(&text));
+        logging::write(&secrets.hide(&text));
     }
 }
 
@@ -245,10 +246,12 @@ pub fn run_with(machines: Machines, arguments: impl IntoIterator<Item = OsString
         Command::Man(arguments) => generate::man(&arguments),
         Command::Version(arguments) => version::run(&arguments),
     };
-    ended.unwrap_or_else(|failure| {
+    let exit = ended.unwrap_or_else(|failure| {
         failure.report(&secrets);
         failure.exit()
-    })
+    });
+    logging::finish();
+    exit
 }
 
 #[cfg(test)]

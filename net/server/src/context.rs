@@ -11,6 +11,7 @@ pub(crate) mod cluster_time;
 pub(crate) mod conflict;
 mod declines;
 pub(crate) mod discovery;
+pub(crate) mod dropped_lines;
 pub(crate) mod exchange;
 pub mod facts;
 pub(crate) mod failure;

@@ -57,6 +57,8 @@ use listeners::open_cpu;
 use saving::OnFailure;
 
 pub use crate::client::TlsError;
+#[doc(hidden)]
+pub use crate::context::dropped_lines::record_dropped_log_line;
 pub use crate::context::failure::{FailureKind, NodeFailure};
 #[doc(hidden)]
 pub use crate::context::huge_pages::manage_huge_pages;

@@ -10,16 +10,12 @@ use quorate_server::config::Settings;
 use quorate_server::control::resolve_settings;
 use quorate_server::node::{Birth, Handle, Node};
 use sd_notify::NotifyState;
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::field::MakeExt as _;
-use tracing_subscriber::fmt::format::debug_fn;
 
-use super::cgroup;
 use super::config::render_notes;
 use super::signals::Interruptible;
 use super::start_flags::StartFlags;
-use super::terminal::{Paint, Stream, escaped};
-use super::{Exit, Failure};
+use super::terminal::{Paint, Stream};
+use super::{Exit, Failure, cgroup, logging};
 
 /// What `start` takes.
 #[derive(Debug, Args)]
@@ -42,17 +38,17 @@ pub(super) struct Arguments {
 /// What is wrong with the configuration, or what is in the way of the node.
 pub(super) fn run(machines: Machines, arguments: &Arguments) -> Result<Exit, Failure> {
     let settings = arguments.flags.load().build()?;
-    start_logging();
     // Before any thread is started, so that all of them inherit it: the signals come to `wait` alone.
     let signals = Signal::SIGTERM | Signal::SIGINT | Signal::SIGHUP;
     // With SIGXFSZ blocked, a file size limit fails the write instead of killing the process.
     (signals | Signal::SIGXFSZ).thread_block().map_err(|error| Failure::new(Exit::Failed, error))?;
+    logging::start(&settings).map_err(|error| Failure::new(Exit::Failed, error))?;
     // Joining and loading may take long, and leave nothing that a stop would have to save.
     let interruptible = Interruptible::begin().map_err(|error| Failure::new(Exit::Failed, error))?;
     let settings = resolve_settings(settings).map_err(|error| Failure::new(Exit::Failed, error))?;
     let notes = render_notes(settings.notes(), Paint::of(Stream::Error));
     if !notes.is_empty() {
-        eprint!("{notes}");
+        logging::write(&notes);
     }
     cgroup::warn_of_limits(&settings);
     raise_file_limit();
@@ -182,30 +178,6 @@ fn notify(state: &[NotifyState<'_>]) {
     }
 }
 
-/// Parses `QUORATE_LOG`. Targets match by prefix, so `quorate` covers every crate; the server's modules also answer to
-/// their paths in earlier releases.
-fn log_filter(directives: &str) -> Option<EnvFilter> {
-    let directives =
-        directives.replace("quorate::server", "quorate_server").replace("quorate::io", "quorate_server::io");
-    EnvFilter::builder().parse(directives).ok()
-}
-
-fn start_logging() {
-    let filter = std::env::var("QUORATE_LOG").ok().and_then(|directives| log_filter(&directives));
-    let filter = filter.unwrap_or_else(|| EnvFilter::new("info"));
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_target(false);
-    // Keys, names and errors from other systems must not forge log lines.
-    let fields = debug_fn(|out, field, value| {
-        let value = escaped(&format!("{value:?}"));
-        if field.name() == "message" { write!(out, "{value}") } else { write!(out, "{field}={value}") }
-    });
-    let log = log.fmt_fields(fields.delimited(" "));
-    // Reporting a failed write to standard error would panic if that is a file on a full disk.
-    let log = log.log_internal_errors(false);
-    // Fails only if there is a logger already.
-    let _ = log.with_ansi(Paint::of(Stream::Error).is_coloured()).try_init();
-}
-
 fn announce(node: &Node, settings: &Settings) {
     let listen = settings.listen();
     let facts = node.facts();
@@ -236,19 +208,5 @@ fn announce(node: &Node, settings: &Settings) {
              see `quorate status --connect {}`",
             listen.resp
         );
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn log_filters_of_earlier_releases_select_the_servers_modules() {
-        let parsed = |directives| log_filter(directives).map(|filter| filter.to_string());
-        assert_eq!(parsed("quorate::server::sink=debug").as_deref(), Some("quorate_server::sink=debug"));
-        assert_eq!(parsed("quorate::io=warn").as_deref(), Some("quorate_server::io=warn"));
-        assert_eq!(parsed("quorate=debug").as_deref(), Some("quorate=debug"));
-        assert_eq!(parsed("quorate=loud"), None);
     }
 }

@@ -254,7 +254,7 @@ fn other_threads_keep_off_the_processor_of_a_pinned_data_thread() {
     let (pinned, spare) = (&all[..1], if all.len() > 1 { &all[1..] } else { &all[..] });
     let shape = Shape::one().set("node", "cpus", format!("{pinned:?}")).set_text("node", "durability", "sync");
     let cluster = Cluster::start(&shape);
-    for name in ["cpu-0", "control", "admin", "wal-0", "purge"] {
+    for name in ["cpu-0", "control", "admin", "wal-0", "purge", "log"] {
         until(&format!("{name} is on its processors"), || {
             let mut tasks = fs::read_dir(format!("/proc/{}/task", cluster.node(1).pid())).ok()?.filter_map(Result::ok);
             let task =

@@ -610,7 +610,11 @@ impl Daemon {
         until("its ports are free", || ports().all(is_free).then_some(()));
     }
 
+    /// Returns its log, with the lines that it has queued so far.
     pub(crate) fn log(&self) -> String {
+        if let Some(child) = &self.child {
+            let _ = Wait::up_to(DEADLINE).until(|| if is_writing_log(child.pid()) { Err(()) } else { Ok(()) });
+        }
         fs::read_to_string(self.config.with_extension("log")).unwrap_or_default()
     }
 
@@ -642,6 +646,13 @@ impl Drop for Daemon {
             assert!(contained <= injected, "a replica of node {} has panicked: {log}", self.id);
         }
     }
+}
+
+/// Whether the thread of a daemon that writes its log is runnable or waits for the disk. It sleeps once it has written all lines.
+fn is_writing_log(pid: u32) -> bool {
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let mut states = tasks.filter_map(|task| fs::read_to_string(task.path().join("stat")).ok());
+    states.any(|state| state.contains("(log) R") || state.contains("(log) D"))
 }
 
 /// Returns the binary, or the build that `QUORATE_DAEMON` names, without any `QUORATE_` variable.

@@ -22,7 +22,7 @@ use crate::context::census::{Census, Leadership, replica_lags};
 use crate::context::exchange::{CoreLog, CoreRole, CoreView};
 use crate::context::facts::Facts;
 use crate::context::memory::{describe_full, resident_bytes};
-use crate::context::{Counters, HttpCounters, Shared};
+use crate::context::{Counters, HttpCounters, Shared, dropped_lines};
 use crate::cpu::commands::add_metrics;
 use crate::io::clock;
 use crate::metrics::{Page, Scrape, labelled, whole};
@@ -75,6 +75,8 @@ impl Page {
         self.one("uptime_seconds", "Time since the process started, on the monotonic clock", uptime);
         let panics = whole(shared.termination.replica_panics.load(Ordering::Relaxed));
         self.counter("replica_panics", "Panics that took a replica out of service", [(Vec::new(), panics)]);
+        let dropped = [(Vec::new(), whole(dropped_lines::count()))];
+        self.counter("dropped_log_lines", "Lines of the process log that its output did not take", dropped);
         let clients = shared.clients.len();
         self.one("clients", "RESP clients that are connected", whole(clients as u64));
         let clients_max = facts.settings.limits().clients_len_max;

@@ -1,7 +1,7 @@
 //! The turns of data threads that have taken too long, for the log, `LATENCY` and the console.
 //!
 //! # Threads
-//! A data thread only stores a stall, without allocating. The control thread writes the log, which can block.
+//! A data thread only stores a stall, without allocating. The control thread logs it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

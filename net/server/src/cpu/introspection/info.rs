@@ -210,6 +210,7 @@ fn stats(text: &mut String, cpu: CpuView<'_>) {
     }
     line(text, format_args!("quorate_engine_replies:{}", shared.sum(|counters| &counters.engine_replies)));
     line(text, format_args!("quorate_resent_writes:{}", shared.sum(|counters| &counters.resent_writes)));
+    line(text, format_args!("quorate_dropped_log_lines:{}", crate::context::dropped_lines::count()));
     line(text, format_args!("expired_keys:{}", shared.sum(|counters| counters.keyspace.expired())));
     line(text, format_args!("evicted_keys:{}", shared.sum(|counters| counters.keyspace.evicted())));
     line(text, format_args!("keyspace_hits:{}", shared.sum(|counters| counters.keyspace.hits())));
