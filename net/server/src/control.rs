@@ -64,7 +64,7 @@ use env::Env;
 use events::EventFeed;
 use groups::Groups;
 use heartbeats::Heartbeats;
-use joining::{Applicants, Reminders};
+use joining::{Applicants, Reminders, Search};
 use membership::Membership;
 use messages::{FromCore, ToCore};
 use network::Network;
@@ -116,6 +116,7 @@ struct MemberServices {
     probes: Probes,
     applicants: Applicants,
     reminders: Reminders,
+    search: Search,
     tolerance: ToleranceFeed,
     surveyor: Surveyor,
     standalone: Announcer,
@@ -234,6 +235,7 @@ impl Control {
             self.core.wake_at(),
             self.registration.wake_at(&self.core, &self.upgrade),
             self.members.probes.wake_at(),
+            self.members.search.wake_at(),
             self.operations.wake_at(),
             self.events.wake_at(&self.net, &self.core),
             self.users.wake_at(),
@@ -249,6 +251,7 @@ impl Control {
         let (env, net, core, own) = (&self.env, &mut self.net, &mut self.core, self.registration.replica());
         core.try_resume(env, net);
         core.follow_voters(env, net, self.membership.members().voters());
+        self.members.search.tick(env, net, self.membership.directory(), || self.membership.cluster());
         net.redial(env, self.membership.members());
         self.upgrade.tick(env, net, core);
         self.registration.tick(env, net, core, &self.upgrade);

@@ -65,6 +65,7 @@ mod memory;
 mod meta;
 mod mixed_pipelines;
 mod monitoring;
+mod moving;
 #[path = "../support/needs.rs"]
 mod needs;
 mod one_server;

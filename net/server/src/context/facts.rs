@@ -1,7 +1,6 @@
 //! Startup information shared by all threads of a node.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_client::wire;
@@ -92,13 +91,13 @@ pub enum FactsError {
     },
 }
 
-/// Returns the address of a CPU's listener, or of the control thread's for `None`, given the base address.
-pub(crate) fn listener_address(base: SocketAddr, cpu: Option<CpuId>) -> Option<SocketAddr> {
+/// Returns the endpoint of a CPU's listener, or of the control thread's for `None`, given the base endpoint.
+fn listener_endpoint(base: &Endpoint, cpu: Option<CpuId>) -> Option<Endpoint> {
     let port = match cpu {
         Some(cpu) => base.port().checked_add(1)?.checked_add(cpu.0)?,
         None => base.port(),
     };
-    Some(SocketAddr::new(base.ip(), port))
+    Some(base.with_port(port))
 }
 
 impl Facts {
@@ -221,7 +220,7 @@ impl Facts {
         if let Some(path) = peer.unix_socket(ListenerName::Peer, cpu) {
             return Some(Address::Unix(path));
         }
-        Some(Address::Tcp(listener_address(self.resolve(&peer.peer)?, cpu)?))
+        self.next_address(&peer.peer, cpu)
     }
 
     /// Returns where clients reach a node through shared memory, if it is on this machine.
@@ -234,9 +233,13 @@ impl Facts {
         Some(format!("{}{}", crate::client::shm::SCHEME, path.to_str()?))
     }
 
-    /// Returns the last known address of another node's listener.
-    pub(crate) fn resolve(&self, endpoint: &Endpoint) -> Option<SocketAddr> {
-        self.resolver.address(endpoint)
+    /// Returns where to dial one CPU, or the control thread, of the node with this base endpoint.
+    pub(super) fn next_address(&self, base: &Endpoint, cpu: Option<CpuId>) -> Option<Address> {
+        self.resolver.next_address(&listener_endpoint(base, cpu)?).map(Address::Tcp)
+    }
+
+    pub(crate) fn resolver(&self) -> &Resolver {
+        &self.resolver
     }
 
     /// Returns the limits of RESP requests.

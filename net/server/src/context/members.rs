@@ -5,14 +5,15 @@
 //! node has left that address.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use quorate_engine::control::directory::{Directory, Listing};
 use quorate_engine::control::roster::ListenerAddresses;
 use quorate_engine::flat::FlatMap;
 use quorate_engine::ids::{CpuId, NodeId};
 
-use super::facts::{Facts, NodeAddresses, listener_address};
-use crate::config::Endpoint;
+use super::facts::{Facts, NodeAddresses};
+use crate::config::{Endpoint, ListenerName};
 use crate::io::transport::Address;
 
 /// The nodes of the cluster and their addresses.
@@ -85,16 +86,29 @@ impl Members {
         self.nodes.get(&node)
     }
 
-    /// Returns where to reach one CPU of another node, or its control thread.
+    /// Returns where to dial one CPU of another node, or its control thread. Redials go through the addresses of a name.
     pub(crate) fn peer_address(&self, facts: &Facts, node: NodeId, cpu: Option<CpuId>) -> Option<Address> {
-        let configured = facts.settings.peers().iter().find(|peer| peer.id == node);
-        match self.announced.get(&node).filter(|listing| configured.is_none_or(|it| has_left(facts, listing, &it.peer)))
-        {
-            Some(listing) => {
-                Some(Address::Tcp(listener_address(facts.resolve(&Endpoint::parse(&listing.location.peer)?)?, cpu)?))
-            }
+        match self.announced_peer(facts, node) {
+            Some(announced) => facts.next_address(&Endpoint::parse(announced)?, cpu),
             None => facts.peer_listener(node, cpu).filter(|_| self.contains(node)),
         }
+    }
+
+    /// Returns where another node's control thread has been reached, so that a refusal there means that it has exited.
+    pub(crate) fn probe_address(&self, facts: &Facts, node: NodeId) -> Option<Address> {
+        let current = |endpoint: &Endpoint| facts.resolver().current_address(endpoint).map(Address::Tcp);
+        if let Some(announced) = self.announced_peer(facts, node) {
+            return current(&Endpoint::parse(announced)?);
+        }
+        let peer = facts.settings.peers().iter().find(|peer| peer.id == node && self.contains(node))?;
+        peer.unix_socket(ListenerName::Peer, None).map(Address::Unix).or_else(|| current(&peer.peer))
+    }
+
+    /// Returns the peer address that a node has announced, unless a configured one overrides it.
+    fn announced_peer(&self, facts: &Facts, node: NodeId) -> Option<&str> {
+        let configured = facts.settings.peers().iter().find(|peer| peer.id == node);
+        let listing = self.announced.get(&node)?;
+        configured.is_none_or(|it| has_left(facts, listing, &it.peer)).then_some(listing.location.peer.as_str())
     }
 }
 
@@ -103,14 +117,18 @@ fn configured_addresses(facts: &Facts) -> FlatMap<NodeId, NodeAddresses> {
 }
 
 fn has_left(facts: &Facts, listing: &Listing, configured: &Endpoint) -> bool {
-    let resolved = || facts.resolve(configured).map(|address| address.to_string());
-    listing.former.iter().any(|former| *former == configured.to_string() || Some(former) == resolved().as_ref())
+    let is_left = |address: String| listing.former.contains(&address);
+    // The other addresses of a name may be ones that the node has never announced.
+    let leads_to_former = |addresses: Vec<SocketAddr>| {
+        addresses.iter().any(|it| is_left(it.to_string()))
+            && addresses.iter().all(|it| it.to_string() != listing.location.peer)
+    };
+    !listing.former.is_empty()
+        && (is_left(configured.to_string()) || facts.resolver().addresses(configured).is_ok_and(leads_to_former))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::SocketAddr;
-
     use quorate_engine::time::Instant;
 
     use super::*;

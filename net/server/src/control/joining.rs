@@ -8,12 +8,16 @@
 //! ```
 //!
 //! The applicant saves its token first, so after a crash at any step it gets the same id. Until it registers, the cluster has
-//! only used up that id. If the voters change while a node is away, the core's leader `reminds` it of them.
+//! only used up that id. If the voters change while a node is away, the core's leader `reminds` it of them. If they move, it
+//! has to `search` for them.
 
 mod applicant;
 mod applicants;
+mod call;
+mod canvass;
 mod record;
 mod reminders;
+mod search;
 
 use quorate_engine::control::directory::Directory;
 use quorate_engine::control::founding::Founding;
@@ -30,6 +34,7 @@ pub(crate) use record::Record;
 #[doc(hidden)]
 pub use record::RecordFile;
 pub(super) use reminders::Reminders;
+pub(super) use search::Search;
 
 /// The nodes of one cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +75,9 @@ pub(super) enum Reply {
         node: Option<NodeId>,
         settings: SharedSettings,
         cluster: Box<ClusterMap>,
+        /// The unlisted peer addresses from which voters have inquired at the member. Empty below feature version 7.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        leads: Vec<String>,
     },
     /// The cause and the remedy.
     Refused(String),

@@ -226,6 +226,10 @@ impl Membership {
         }
     }
 
+    pub(super) fn directory(&self) -> Option<&Directory> {
+        self.directory.as_ref()
+    }
+
     pub(super) fn directory_version(&self) -> Option<(u32, u64)> {
         self.directory.as_ref().map(|directory| directory.version)
     }

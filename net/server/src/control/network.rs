@@ -12,6 +12,7 @@
 mod mesh;
 
 use std::mem;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use omnipaxos::messages::Message;
@@ -30,7 +31,7 @@ use crate::context::exchange::SentCounts;
 use crate::context::greeting::{self, Rejection};
 use crate::context::members::Members;
 use crate::io::security::Proof;
-use crate::io::transport::{Close, ConnId, Outbox, PeerAddr};
+use crate::io::transport::{Address, Close, ConnId, Outbox, PeerAddr};
 
 const REDIAL_EVERY: Duration = Duration::from_millis(50);
 const LOG_FOREIGN_EVERY: Duration = Duration::from_secs(10);
@@ -52,6 +53,8 @@ pub(super) struct Network {
 struct Link {
     connection: Option<(ConnId, FrameReader)>,
     redial_at: Instant,
+    /// Where a search has found the node, and until when that is dialled instead of its listed address.
+    found: Option<(SocketAddr, Instant)>,
     is_rejection_logged: bool,
     is_occupied_logged: bool,
     /// Whether it leads to another cluster, and is ignored.
@@ -144,6 +147,10 @@ impl Network {
         self.links.iter().filter_map(|(node, link)| link.usable().map(|_| *node))
     }
 
+    pub(super) fn is_linked(&self, node: NodeId) -> bool {
+        self.links.get(&node).and_then(Link::usable).is_some()
+    }
+
     pub(super) fn wake_at(&self) -> Option<Instant> {
         self.links.values().filter(|link| link.conn().is_none()).map(|link| link.redial_at).min()
     }
@@ -159,10 +166,22 @@ impl Network {
     pub(super) fn redial(&mut self, env: &Env, members: &Members) {
         for (node, link) in self.links.iter_mut().filter(|(_, it)| it.conn().is_none() && it.redial_at <= env.now) {
             link.redial_at = env.now.saturating_add(REDIAL_EVERY);
-            let conn =
-                members.peer_address(&env.facts, *node, None).and_then(|address| self.outbox.connect(address).ok());
+            let found = link.found_at(env.now).map(Address::Tcp);
+            let address = found.or_else(|| members.peer_address(&env.facts, *node, None));
+            let conn = address.and_then(|address| self.outbox.connect(address).ok());
             link.connection = conn.map(|conn| (conn, FrameReader::new(Stage::Answering, BodyLimits::DEFAULT)));
         }
+    }
+
+    /// Dials a core node at another address until the given time, unless it is connected.
+    pub(super) fn redirect(&mut self, now: Instant, node: NodeId, (address, until): (SocketAddr, Instant)) {
+        let Some(link) = self.links.get_mut(&node).filter(|link| link.usable().is_none()) else { return };
+        if link.found_at(now) != Some(address) {
+            tracing::info!(node = node.0, %address, "found a core node");
+            // A dial of the old address may take seconds to time out.
+            link.conn().into_iter().for_each(|conn| self.outbox.close(conn, Close::Now));
+        }
+        link.found = Some((address, until));
     }
 
     /// Starts the handshake, if `conn` is a link or belongs to the mesh.
@@ -322,10 +341,15 @@ impl Network {
 
     /// Accepts the handshake of a node that asks to join.
     pub(super) fn welcome_applicant(&mut self, env: &Env, index: usize) {
+        self.introduce(env, index);
+        self.peer(index).is_applicant = true;
+    }
+
+    /// Tells the dialler which node this is, and does not take it for a member.
+    pub(super) fn introduce(&mut self, env: &Env, index: usize) {
         if let Ok(buffer) = self.outbox.buffer(self.inbound[index].conn) {
             greeting::welcome(&env.facts, None, CpuId(0), AddressList::default()).encode(buffer.as_vec());
         }
-        self.peer(index).is_applicant = true;
     }
 
     pub(super) fn reject(&mut self, now: Instant, conn: ConnId, (code, [theirs, ours], text): Rejection) {
@@ -418,6 +442,10 @@ impl Network {
 impl Link {
     fn conn(&self) -> Option<ConnId> {
         self.connection.as_ref().map(|(conn, _)| *conn)
+    }
+
+    fn found_at(&self, now: Instant) -> Option<SocketAddr> {
+        self.found.filter(|(_, until)| now < *until).map(|(address, _)| address)
     }
 
     fn usable(&self) -> Option<ConnId> {

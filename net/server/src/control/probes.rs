@@ -49,7 +49,7 @@ pub(super) enum Finding {
 
 impl Probes {
     pub(super) fn start(&mut self, env: &Env, outbox: &mut Outbox, members: &Members, target: Target) {
-        let Some(address) = members.peer_address(&env.facts, target.replica.node, None) else { return };
+        let Some(address) = members.probe_address(&env.facts, target.replica.node) else { return };
         let timing = Timing::among(&env.shared.network.topology(), &[env.facts.node, target.replica.node]);
         let timeout: Duration = TIMEOUT_FIRST * (1 << (target.attempt - 1));
         let deadline = Some(env.now.saturating_add(timeout + timing.reply_delay()));

@@ -50,7 +50,10 @@ impl Control {
                     return Ok(Next::Close);
                 };
                 let reply = self.members.applicants.handle(env, self.membership.cluster(), (conn, &application));
-                reply.into_iter().for_each(|reply| net.send(conn, &FromCore::Join(reply)));
+                self.members.search.record_lead(self.membership.directory(), &application);
+                if let Some(reply) = reply {
+                    net.send(conn, &FromCore::Join(self.members.search.add_leads(env, reply)));
+                }
                 Ok(Next::Continue)
             }
             (Body::Hello(hello), None) => {
@@ -65,6 +68,11 @@ impl Control {
                 .or_else(|| greeting::check_certificate(net.outbox(), conn, &hello))
                 .or_else(|| self.upgrade.take_rejection(hello.node))
                 .map_or(Ok(()), Err)?;
+                // This node has the former address of another. Accepting would close the dialler's right connection to it.
+                if greeting::dialled_node(&hello).is_some_and(|dialled| dialled != env.facts.node) {
+                    net.introduce(env, index);
+                    return Ok(Next::Close);
+                }
                 // It would register, and so become a member, without having applied.
                 if !self.membership.members().contains(hello.node) && net.challenge(env, index) {
                     check_refused(env, net, core, &hello);

@@ -1,11 +1,11 @@
 //! Gets a starting node its id and settings: from its record, or else from a member named in `cluster.join`. If no node of that
 //! list has a cluster, the first of them founds one: see `founders`. Blocks.
 
-mod call;
 mod founders;
 
 use std::convert::Infallible;
 use std::io;
+use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,17 +13,19 @@ use std::time::{Duration, Instant};
 
 use quorate_engine::ids::NodeId;
 
+use super::call::{Accepted, Failure, call};
+use super::canvass::Canvass;
 use super::record::Content;
 use super::{Application, ClusterMap, Record, RecordFile, Step};
 use crate::client::TlsError;
 use crate::config::inherit::{InheritError, SharedSettings};
 use crate::config::{Endpoint, Settings};
 use crate::context::location::location_of;
+use crate::context::resolver::Resolver;
 use crate::control::store_path;
 use crate::io::random::random_id;
 use crate::io::security::Security;
 use crate::io::security::keyring::KeyringError;
-use call::{Accepted, Failure, call};
 use founders::Founders;
 
 /// How long a node tries to join for the first time, so that it may start before the member that it names.
@@ -56,6 +58,7 @@ enum Cause {
 struct Applicant<'a> {
     own: &'a Settings,
     file: RecordFile,
+    resolver: Resolver,
 }
 
 /// Returns the settings that a node runs with. Those of a node that lists its peers or runs alone stay as they are.
@@ -64,7 +67,7 @@ pub fn resolve_settings(own: Settings) -> Result<Settings, JoinError> {
     if own.has_joined() || !own.peers().is_empty() {
         return Ok(own);
     }
-    let applicant = Applicant { own: &own, file: RecordFile::of(&own) };
+    let applicant = Applicant { own: &own, file: RecordFile::of(&own), resolver: Resolver::new(own.listen().peer) };
     let (content, has_seeds) =
         (applicant.file.read().map_err(|error| applicant.unusable(error))?, own.seeds().next().is_some());
     let founders = Founders::of(&own);
@@ -93,7 +96,7 @@ impl Applicant<'_> {
         let (node, deadline) =
             (self.own.configured_id().or(Security::certified_id(self.own)?), Instant::now() + JOIN_WITHIN);
         // Nothing is written and no id is used up before the settings are known to fit.
-        let inquire = || self.call_until(deadline, node, Step::Inquire, || founders?.try_found());
+        let inquire = || self.call_until(deadline, node, Step::Inquire, || founders?.try_found(&self.resolver));
         let settings = match founders.map_or_else(inquire, |founders| founders.answer_during(inquire))? {
             ControlFlow::Continue(Accepted { settings, .. }) => settings,
             ControlFlow::Break(founder) => return Ok(founder),
@@ -102,7 +105,7 @@ impl Applicant<'_> {
         self.own.inherit(node.unwrap_or(NodeId(u16::MAX)), &settings)?;
         let token = token.map_or_else(random_id, Ok).map_err(|error| self.unusable(error))?;
         self.file.write(&Content::Applicant { token }).map_err(|error| self.unusable(error))?;
-        let ControlFlow::Continue(Accepted { node, settings, cluster }) =
+        let ControlFlow::Continue(Accepted { node, settings, cluster, .. }) =
             self.call_until(deadline, node, Step::Join(token), || None::<Infallible>)?;
         let node = node.expect("`call` checks that a join is answered with an id");
         self.own.check_joining(&settings)?;
@@ -110,24 +113,25 @@ impl Applicant<'_> {
         self.finish(node, settings, cluster)
     }
 
-    /// Asks the seeds once, in case all members that the record names have left.
+    /// Asks the seeds once, in case all members that the record names have left. The running node searches further.
     fn rejoin(&self, Record { node, has_joined, settings, mut cluster }: Record) -> Result<Settings, Cause> {
         if let Some(expected) = self.own.configured_id().filter(|id| *id != node) {
             return Err(Cause::OtherNode { path: self.file.path().to_owned(), found: node, expected });
         }
         let is_namesake = |answer: &Accepted| answer.settings.cluster_id() == settings.cluster_id();
-        let answer = self.call_until(Instant::now(), Some(node), Step::Inquire, || None::<Infallible>);
-        match answer.map(|ControlFlow::Continue(answer)| answer) {
-            Ok(answer) if is_namesake(&answer) && cluster.accepts(&answer.cluster) => {
+        let is_own = |answer: &Accepted| is_namesake(answer) && cluster.accepts(&answer.cluster);
+        match self.inquire_once(node, is_own) {
+            Ok(Some(answer)) if is_namesake(&answer) && cluster.accepts(&answer.cluster) => {
                 let identity = cluster.founding.identity().or(answer.cluster.founding.identity());
                 cluster = std::cmp::max_by_key(cluster, answer.cluster, |it| it.directory.version);
                 cluster.founding = cluster.founding.or_identity(identity);
             }
             // It may have founded a second cluster after losing its disk. It stops when this node reaches it.
-            Ok(answer) if has_joined && is_namesake(&answer) => {
+            Ok(Some(answer)) if has_joined && is_namesake(&answer) => {
                 tracing::warn!("cluster.join names a node of another cluster of this name; staying in the earlier one");
             }
-            Ok(_) => return Err(Cause::OtherCluster(self.file.path().to_owned())),
+            Ok(Some(_)) => return Err(Cause::OtherCluster(self.file.path().to_owned())),
+            Ok(None) => tracing::debug!("no node of cluster.join has answered; continuing with the saved members"),
             Err(error) => tracing::debug!(%error, "continuing with the saved members"),
         }
         self.finish(node, settings, cluster)
@@ -142,6 +146,19 @@ impl Applicant<'_> {
         }
     }
 
+    /// Returns the first answer that `is_own` selects, or else any.
+    fn inquire_once(&self, node: NodeId, is_own: impl Fn(&Accepted) -> bool) -> Result<Option<Accepted>, Cause> {
+        let (mut canvass, mut other) = (self.canvass(&self.security(Some(node))?, Some(node)), None);
+        let own = canvass.run_round(&self.resolver, &self.seeds(), |_, answer| {
+            if is_own(&answer) {
+                return Ok(answer);
+            }
+            other = Some(answer);
+            Err(Failure::Transient("it belongs to another cluster".to_owned()))
+        });
+        Ok(own.ok().or(other))
+    }
+
     /// Asks each seed at least once, and returns the first acceptance. After a round without one, `instead` may end the wait.
     fn call_until<T>(
         &self,
@@ -150,21 +167,24 @@ impl Applicant<'_> {
         step: Step,
         instead: impl Fn() -> Option<T>,
     ) -> Result<ControlFlow<T, Accepted>, Cause> {
-        let security = Arc::new(Security::new(self.own).for_node(node));
-        security.load()?;
-        security.keyring().open(self.own)?;
-        let application = Application { step, node, address: location_of(self.own).peer };
+        let (security, seeds) = (self.security(node)?, self.seeds());
+        let (mut canvass, application) = (self.canvass(&security, node), self.application(node, step));
+        // One member at a time is asked for an id: a request that arrived after this node has registered would use up another.
+        let take_step = |address: SocketAddr, answer: Accepted| match step {
+            Step::Inquire => Ok(answer),
+            Step::Join(_) => call(self.own, &security, address, &application),
+        };
         let mut last = Cause::OtherCluster(self.file.path().to_owned());
         for round in 0.. {
-            // A list may name this node too.
-            let is_only_seed = self.own.seeds().count() == 1;
-            for seed in self.own.seeds().filter(|seed| is_only_seed || seed.to_string() != application.address) {
-                let why = match call(self.own, &security, &seed, &application) {
-                    Ok(accepted) => return Ok(ControlFlow::Continue(accepted)),
-                    Err(Failure::Final(why)) => return Err(Cause::Refused { seed, why }),
-                    Err(Failure::Transient(why)) => why,
+            let failures = match canvass.run_round(&self.resolver, &seeds, take_step) {
+                Ok(accepted) => return Ok(ControlFlow::Continue(accepted)),
+                Err(failures) => failures,
+            };
+            for (seed, failure) in failures {
+                last = match failure {
+                    Failure::Final(why) => return Err(Cause::Refused { seed, why }),
+                    Failure::Transient(why) => Cause::Refused { seed, why },
                 };
-                last = Cause::Refused { seed, why };
                 if round % 40 == 0 && Instant::now() < deadline {
                     tracing::warn!("{last}; retrying");
                 }
@@ -177,6 +197,28 @@ impl Applicant<'_> {
             std::thread::sleep(RETRY_AFTER);
         }
         Err(last)
+    }
+
+    /// Returns the seeds. A list may name this node too, which is left out unless there is no other.
+    fn seeds(&self) -> Vec<Endpoint> {
+        let (address, is_only_seed) = (location_of(self.own).peer, self.own.seeds().count() == 1);
+        self.own.seeds().filter(|seed| is_only_seed || seed.to_string() != address).collect()
+    }
+
+    fn security(&self, node: Option<NodeId>) -> Result<Arc<Security>, Cause> {
+        let security = Arc::new(Security::new(self.own).for_node(node));
+        security.load()?;
+        security.keyring().open(self.own)?;
+        Ok(security)
+    }
+
+    fn application(&self, node: Option<NodeId>, step: Step) -> Application {
+        Application { step, node, address: location_of(self.own).peer }
+    }
+
+    fn canvass(&self, security: &Arc<Security>, node: Option<NodeId>) -> Canvass<Accepted> {
+        let (own, security, inquiry) = (self.own.clone(), Arc::clone(security), self.application(node, Step::Inquire));
+        Canvass::new(move |address| call(&own, &security, address, &inquiry))
     }
 
     fn unusable(&self, source: io::Error) -> Cause {

@@ -83,7 +83,7 @@ impl Applicants {
 }
 
 fn accept(env: &Env, cluster: ClusterMap, node: Option<NodeId>) -> Reply {
-    Reply::Accepted { node, settings: env.facts.settings.shared(), cluster: Box::new(cluster) }
+    Reply::Accepted { node, settings: env.facts.settings.shared(), cluster: Box::new(cluster), leads: Vec::new() }
 }
 
 /// Returns the id that an applicant has already: its own, or that of the member whose host name it has.

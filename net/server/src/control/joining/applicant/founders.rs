@@ -11,13 +11,13 @@
 //! One connection at a time, for `TIMEOUT` per read at most.
 
 use std::io::{self, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use crate::config::{Endpoint, Settings};
 use crate::context::location::location_of;
-use crate::context::resolver::resolve;
+use crate::context::resolver::Resolver;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 const ACCEPT_EVERY: Duration = Duration::from_millis(20);
@@ -47,8 +47,11 @@ impl<'a> Founders<'a> {
     }
 
     /// Returns those settings if all the others have no cluster.
-    pub(super) fn try_found(&self) -> Option<Settings> {
-        let has_no_cluster = |position| self.ask(position).is_ok_and(|answer| answer == ANSWER);
+    pub(super) fn try_found(&self, resolver: &Resolver) -> Option<Settings> {
+        let has_no_cluster = |position: usize| {
+            let addresses = resolver.addresses(&self.seeds[position]).unwrap_or_default();
+            addresses.into_iter().any(|address| self.ask(position, address).is_ok_and(|answer| answer == ANSWER))
+        };
         let settings = self.founder_settings().filter(|_| (1..self.seeds.len()).all(has_no_cluster))?;
         tracing::info!("no node of cluster.join has a cluster; founding one");
         Some(settings)
@@ -83,9 +86,7 @@ impl<'a> Founders<'a> {
         })
     }
 
-    fn ask(&self, position: usize) -> io::Result<[u8; ANSWER.len()]> {
-        let seed = &self.seeds[position];
-        let address = resolve(&seed.host(), seed.port(), self.own.listen().peer)?;
+    fn ask(&self, position: usize, address: SocketAddr) -> io::Result<[u8; ANSWER.len()]> {
         let (mut stream, mut answer) = (TcpStream::connect_timeout(&address, TIMEOUT)?, [0; ANSWER.len()]);
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(&self.question(position))?;

@@ -8,10 +8,9 @@ use quorate_client::wire::{Body, BodyLimits, FrameReader, Hello, RejectCode, Rol
 use quorate_engine::control::upgrade::TooOld;
 use quorate_engine::ids::{CpuId, Incarnation, NodeId};
 
+use super::{Application, ClusterMap, Reply, Step};
+use crate::config::Settings;
 use crate::config::inherit::SharedSettings;
-use crate::config::{Endpoint, Settings};
-use crate::context::resolver::resolve;
-use crate::control::joining::{Application, ClusterMap, Reply, Step};
 use crate::control::messages::{FromCore, ToCore, encode};
 use crate::io::clock;
 use crate::io::security::{IDENTIFY, Security};
@@ -29,6 +28,10 @@ pub(super) struct Accepted {
     pub(super) node: Option<NodeId>,
     pub(super) settings: SharedSettings,
     pub(super) cluster: ClusterMap,
+    /// The member that has answered.
+    pub(super) listener: Option<NodeId>,
+    /// See [`Reply::Accepted`].
+    pub(super) leads: Vec<String>,
 }
 
 /// The cause and the remedy.
@@ -60,11 +63,9 @@ struct Exchange<'a> {
 pub(super) fn call(
     own: &Settings,
     security: &Arc<Security>,
-    seed: &Endpoint,
+    address: SocketAddr,
     application: &Application,
 ) -> Result<Accepted, Failure> {
-    let address = resolve(&seed.host(), seed.port(), own.listen().peer);
-    let address = address.map_err(|error| Failure::Transient(format!("cannot resolve its name: {error}")))?;
     if own.listen().peer.ip().is_loopback() && !address.ip().is_loopback() {
         let text =
             "listen.peer is on loopback, where other machines cannot reach it; set --peer-listen, --resp and --native";
@@ -130,8 +131,10 @@ fn request(own: &Settings, application: &Application) -> Vec<u8> {
 
 fn interpret(ending: Ending, step: Step) -> Result<Accepted, Failure> {
     Err(match ending {
-        Ending::Reply(_, Reply::Accepted { node, settings, cluster }) if node.is_some() || step == Step::Inquire => {
-            return Ok(Accepted { node, settings, cluster: *cluster });
+        Ending::Reply(listener, Reply::Accepted { node, settings, cluster, leads })
+            if node.is_some() || step == Step::Inquire =>
+        {
+            return Ok(Accepted { node, settings, cluster: *cluster, listener, leads });
         }
         // An earlier release answers so at version 1, but also while it starts.
         Ending::Reply(_, Reply::Later(why)) if why.contains(NEEDS_VERSION_3) => {
