@@ -58,6 +58,8 @@ use saving::OnFailure;
 
 pub use crate::client::TlsError;
 #[doc(hidden)]
+pub use crate::context::dropped_lines::record_dropped_log_line;
+#[doc(hidden)]
 pub use crate::context::exit_notice::ExitNotice;
 pub use crate::context::failure::{FailureKind, NodeFailure};
 #[doc(hidden)]
