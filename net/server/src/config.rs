@@ -41,6 +41,7 @@ pub(crate) mod types;
 #[doc(hidden)]
 pub mod units;
 pub(crate) mod value;
+pub(crate) mod wal_memory;
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -207,14 +208,15 @@ impl Config {
     }
 
     /// Makes `limit_bytes` the default of `node.resident_max`, and lowers that of `node.memory_max`, so that the process fits into
-    /// both with room for buffers and copies. `u64::MAX` stands for no limit.
+    /// both with room for the write-ahead log, buffers and copies. `u64::MAX` stands for no limit.
     pub fn default_to_memory_limit(&mut self, limit_bytes: u64) {
         const PROCESS_BYTES: u64 = 64 << 20;
         const MIB: u64 = 1 << 20;
         const EMPTY_PROCESS_BYTES: u64 = 32 << 20;
         let Some((Value::Size(log), _)) = self.value(KeyId::LogMemory) else { return };
+        let wal = wal_memory::WalMemory::planned(self, auto_cpus::processors).unwrap_or_default();
         // Without a limit, cgroup v1 shows nearly 2^63. Under a very low one, an empty node would be short of memory.
-        if limit_bytes < 1 << 46 && limit_bytes / 16 * 13 >= log + EMPTY_PROCESS_BYTES {
+        if limit_bytes < 1 << 46 && limit_bytes / 16 * 13 >= log + wal.ring_bytes + EMPTY_PROCESS_BYTES {
             let entry = Entry { value: Some(Value::Size(limit_bytes)), origin: Origin::Default };
             self.entries.entry(KeyId::NodeResidentMax).or_insert(entry);
         }
@@ -224,7 +226,8 @@ impl Config {
         };
         let Some((Value::Size(default), Origin::Default)) = self.value(KeyId::MemoryMax) else { return };
         let kept_messages = log / 4;
-        let fitting = (limit_bytes.saturating_sub(log + kept_messages + PROCESS_BYTES) / 4 * 3 / MIB).max(16) * MIB;
+        let uncounted = log + kept_messages + wal.total_bytes() + PROCESS_BYTES;
+        let fitting = (limit_bytes.saturating_sub(uncounted) / 4 * 3 / MIB).max(16) * MIB;
         if fitting < default {
             let entry = Entry { value: Some(Value::Size(fitting)), origin: Origin::Default };
             self.entries.insert(KeyId::MemoryMax, entry);
@@ -384,6 +387,6 @@ mod tests {
             config.default_to_memory_limit(limit_bytes);
             config.build_for(|| 1).unwrap().resident_bytes_max()
         };
-        assert_eq!([100 << 20, 128 << 20, u64::MAX].map(resident_max), [None, Some(128 << 20), None]);
+        assert_eq!([128 << 20, 144 << 20, u64::MAX].map(resident_max), [None, Some(144 << 20), None]);
     }
 }

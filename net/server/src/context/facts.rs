@@ -17,7 +17,7 @@ use quorate_resp as resp;
 
 use super::location::location_of;
 use super::resolver::Resolver;
-use crate::config::{Endpoint, KeyId, ListenerName, Settings};
+use crate::config::{Endpoint, KeyId, ListenerName, Settings, wal_memory};
 use crate::io::transport::Address;
 
 /// A node's identity and settings, and the cluster layout at bootstrap. Only resolved peer addresses change later.
@@ -163,9 +163,9 @@ impl Facts {
         (2 * replication.suspicion).max(3 * replication.read_lease)
     }
 
-    /// Returns the size of each CPU's ring. Half of it must hold what the CPU logs during one sync.
+    /// Returns the size of each CPU's ring.
     pub(crate) fn ring_bytes(&self) -> usize {
-        (self.engine.log_bytes / 4).clamp(4 << 20, 64 << 20).next_multiple_of(1 << 16)
+        wal_memory::ring_bytes(self.engine.log_bytes)
     }
 
     /// Returns the CPU of a node with `cpu_count` CPUs on which `group` lives.

@@ -168,13 +168,29 @@ pub(crate) fn resident_bytes() -> Option<u64> {
 }
 
 /// As [`resident_bytes`], without the pages of files, such as the program. The kernel drops those before it kills a process.
+///
+/// It cannot drop those of a tmpfs, so a cgroup counts the rings of the write-ahead log. They are mapped whole, and are in `RssShmem`.
 pub(crate) fn unreclaimable_bytes() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    Some(field_bytes(&status, "VmRSS:")?.saturating_sub(field_bytes(&status, "RssFile:").unwrap_or(0)))
+    unreclaimable_in(&std::fs::read_to_string("/proc/self/status").ok()?)
+}
+
+fn unreclaimable_in(status: &str) -> Option<u64> {
+    Some(field_bytes(status, "VmRSS:")?.saturating_sub(field_bytes(status, "RssFile:").unwrap_or(0)))
 }
 
 fn field_bytes(status: &str, name: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(name))?;
     let kibibytes: u64 = line.split_whitespace().next()?.parse().ok()?;
     Some(kibibytes << 10)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_of_a_tmpfs_count_and_those_of_other_files_do_not() {
+        let status = "VmRSS:\t 700 kB\nRssAnon:\t 100 kB\nRssFile:\t 200 kB\nRssShmem:\t 400 kB\n";
+        assert_eq!(unreclaimable_in(status), Some(500 << 10));
+    }
 }

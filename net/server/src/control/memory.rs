@@ -8,13 +8,14 @@ use quorate_engine::memory::{Gauge, Pressure};
 use quorate_engine::time::Instant;
 
 use super::env::Env;
+use crate::config::wal_memory::WalMemory;
 use crate::context::memory::{request_purge, unreclaimable_bytes};
 
 /// A report is withdrawn after so many of this node's intervals without a new one, so that a dead node blocks no write.
 const SILENT_INTERVALS_MAX: u32 = 6;
 /// How often the resident size is read while it has no limit and the size of the data is unchanged.
 const IDLE_SAMPLE_EVERY: Duration = Duration::from_secs(1);
-/// What a process may take beside its data and its log before it compacts.
+/// What a process may take beside its data and its logs before it compacts.
 const PROCESS_BYTES: u64 = 48 << 20;
 /// The least change of the waste that is worth another round.
 const CHANGE_BYTES_MIN: u64 = 4 << 20;
@@ -25,6 +26,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1280);
 pub(super) struct MemoryWatch {
     /// `None` without `node.resident_max`.
     gauge: Option<Gauge>,
+    wal: WalMemory,
     is_full: bool,
     /// Intervals since the last report of each other node.
     silent: FlatMap<NodeId, u32>,
@@ -64,8 +66,8 @@ impl MemoryWatch {
             // Clients may come before the first sample.
             env.shared.memory.review_allowance(limit, limit);
         }
-        let gauge = limit.map(Gauge::new);
-        Self { gauge, is_full: false, silent: FlatMap::new(), round: Round::none(env.now), sampled: (env.now, 0) }
+        let (gauge, wal) = (limit.map(Gauge::new), WalMemory::of(&env.facts.settings));
+        Self { gauge, wal, is_full: false, silent: FlatMap::new(), round: Round::none(env.now), sampled: (env.now, 0) }
     }
 
     pub(super) fn handle_report(&mut self, env: &Env, from: NodeId, pressure: Pressure) {
@@ -91,7 +93,8 @@ impl MemoryWatch {
         let pressure = self.gauge.as_mut().map(|gauge| sample(gauge, resident, used));
         self.review_waste(env, resident, used);
         if let Some(limit) = env.facts.settings.resident_bytes_max() {
-            view.review_allowance(resident, limit);
+            // The batches grow when the disk is slow, which is also when the requests of clients pile up.
+            view.review_allowance(resident + self.wal.batch_bytes, limit);
             if !is_settled && resident > limit / 4 * 3 {
                 request_purge();
             }
@@ -111,7 +114,9 @@ impl MemoryWatch {
         let is_short = self.gauge.as_ref().is_some_and(Gauge::is_short);
         let waste = resident.saturating_sub(used);
         // Recent messages take up to a quarter as much as the log.
-        let is_high = is_short || waste > used / 4 + env.facts.settings.node().log_bytes / 4 * 5 + PROCESS_BYTES;
+        let log_bytes = env.facts.settings.node().log_bytes / 4 * 5;
+        // Batches that keep up with the disk take at most as much as the rings.
+        let is_high = is_short || waste > used / 4 + log_bytes + 2 * self.wal.ring_bytes + PROCESS_BYTES;
         if !is_high {
             self.round = Round::none(env.now);
         } else if used > 0 && self.round.try_advance(env.now, (waste, used), is_short) {
