@@ -94,7 +94,7 @@ impl Members {
         }
     }
 
-    /// Returns where another node's control thread has been reached, so that a refusal there means that it has exited.
+    /// Returns where another node's control thread has been reached, for probes and exit notices. This counts as no dial.
     pub(crate) fn probe_address(&self, facts: &Facts, node: NodeId) -> Option<Address> {
         let current = |endpoint: &Endpoint| facts.resolver().current_address(endpoint).map(Address::Tcp);
         if let Some(announced) = self.announced_peer(facts, node) {

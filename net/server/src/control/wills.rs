@@ -87,7 +87,7 @@ impl WillFeed {
             return;
         }
         let Some(digest) = notice.digest() else { return };
-        let addresses = others().filter_map(|node| match members.peer_address(&env.facts, node, None)? {
+        let addresses = others().filter_map(|node| match members.probe_address(&env.facts, node)? {
             Address::Tcp(address) => Some(SockAddr::from(address)),
             Address::Unix(path) => SockAddr::unix(path).ok(),
         });
