@@ -52,11 +52,19 @@ struct Name {
     /// Those of the preferred family come first.
     ips: Vec<IpAddr>,
     /// The latest dial of each port.
-    dials: HashMap<u16, (IpAddr, Instant)>,
+    dials: HashMap<u16, Dial>,
     resolved_at: Option<Instant>,
     is_queued: bool,
     /// Of the latest lookup.
     error: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Dial {
+    ip: IpAddr,
+    at: Instant,
+    /// Since when the addresses of the preferred family have been redialled in vain.
+    since: Instant,
 }
 
 impl Resolver {
@@ -146,7 +154,7 @@ impl Name {
                 ips.dedup();
                 if ips != self.ips {
                     tracing::info!(name, addresses = ?ips, "resolved peer address");
-                    self.dials.retain(|_, (ip, _)| ips.contains(ip));
+                    self.dials.retain(|_, dial| ips.contains(&dial.ip));
                 }
                 (self.ips, self.error) = (ips, None);
             }
@@ -158,20 +166,27 @@ impl Name {
         }
     }
 
+    /// The other family gets a turn only now and then: it may have no route, and each dial then waits for its timeout.
     fn dial(&mut self, port: u16, now: Instant) -> Option<SocketAddr> {
-        let ip = match self.dials.get(&port) {
-            Some((last, at)) if now.duration_since(*at) >= REDIAL_WITHIN => *last,
-            Some((last, _)) => *self.ips.iter().skip_while(|ip| *ip != last).nth(1).or(self.ips.first())?,
-            None => *self.ips.first()?,
+        let first = *self.ips.first()?;
+        let is_preferred = |ip: &IpAddr| ip.is_ipv4() == first.is_ipv4();
+        let (ip, since) = match self.dials.get(&port) {
+            Some(last) if now.duration_since(last.at) >= REDIAL_WITHIN => (last.ip, now),
+            Some(last) => {
+                let may_try = |ip: &&IpAddr| is_preferred(ip) || now.duration_since(last.since) >= REDIAL_WITHIN;
+                let next = self.ips.iter().skip_while(|ip| **ip != last.ip).nth(1).filter(may_try);
+                (*next.unwrap_or(&first), if next.is_none() && !is_preferred(&last.ip) { now } else { last.since })
+            }
+            None => (first, now),
         };
-        self.dials.insert(port, (ip, now));
+        self.dials.insert(port, Dial { ip, at: now, since });
         Some(SocketAddr::new(ip, port))
     }
 
     /// Keeps to the first family: the dials of a dead node move on to the other, for which there may be no route.
     fn current(&self, port: u16) -> Option<SocketAddr> {
         let first = *self.ips.first()?;
-        let last = self.dials.get(&port).map(|(ip, _)| *ip).filter(|ip| ip.is_ipv4() == first.is_ipv4());
+        let last = self.dials.get(&port).map(|dial| dial.ip).filter(|ip| ip.is_ipv4() == first.is_ipv4());
         Some(SocketAddr::new(last.unwrap_or(first), port))
     }
 }
@@ -224,13 +239,17 @@ pub(crate) mod tests {
     fn redials_try_every_address_and_a_dial_after_a_long_connection_keeps_its_own() {
         let (mut name, now, v6) = (Name::default(), Instant::now(), SocketAddr::from((Ipv6Addr::LOCALHOST, PORT)));
         let mut found = vec![v6.ip(), at(2).ip(), at(1).ip()];
-        for (expected, current) in [(at(1), at(1)), (at(2), at(2)), (v6, at(1)), (at(1), at(1)), (at(2), at(2))] {
+        // The other family has its turn once the redials have gone on for long enough.
+        let dials =
+            [(0, at(1)), (0, at(2)), (0, at(1)), (1, at(2)), (2, v6), (2, at(1)), (2, at(2)), (2, at(1)), (2, at(2))];
+        for (halves, expected) in dials {
+            let (now, current) = (now + REDIAL_WITHIN * halves / 2, if expected == v6 { at(1) } else { expected });
             name.record("node", at(9), Ok(found.clone()));
             found.rotate_left(1);
             assert_eq!((name.dial(PORT, now), name.current(PORT)), (Some(expected), Some(current)));
         }
         assert_eq!(name.dial(PORT + 1, now).map(|address| address.ip()), Some(at(1).ip()), "another listener");
-        assert_eq!(name.dial(PORT, now + REDIAL_WITHIN), Some(at(2)));
+        assert_eq!(name.dial(PORT, now + 2 * REDIAL_WITHIN), Some(at(2)));
     }
 
     #[test]
