@@ -47,7 +47,7 @@ spec:
     spec:
       # The variables of a service named quorate would be read as settings.
       enableServiceLinks: false
-      # A clean stop saves the data, which takes longer the more there is.
+      # A clean stop hands over the leaderships and finishes the log.
       terminationGracePeriodSeconds: 120
       securityContext: {runAsNonRoot: true, fsGroup: 7400, fsGroupChangePolicy: OnRootMismatch}
       affinity:
@@ -73,6 +73,7 @@ spec:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: QUORATE_NODE__CPUS, value: auto}
+            - {name: QUORATE_NODE__RING_DIR, value: /dev/shm}
             # A service sends new connections to a terminating pod until every proxy has heard of it.
             - {name: QUORATE_NODE__STOP_GRACE, value: 10 s}
             - {name: QUORATE_CLUSTER__SECRET, valueFrom: {secretKeyRef: {name: quorate, key: cluster-secret}}}
@@ -100,10 +101,17 @@ spec:
             timeoutSeconds: 3
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}
+            - {name: ring, mountPath: /dev/shm}
+      volumes:
+        # The last writes of a crashed container; it lasts as long as the pod. The rings take 16 MiB of the memory limit, or
+        # more with a larger node.log_memory or over four threads, and a start may need twice that.
+        - name: ring
+          emptyDir: {medium: Memory, sizeLimit: 64Mi}
   volumeClaimTemplates:
     - metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
         resources:
+          # Four times the memory limit holds the write-ahead logs and their checkpoints.
           requests: {storage: 4Gi}
