@@ -14,7 +14,7 @@ unpack_copy() {
     tar -x -m -C "$builds/released/$1"
 }
 
-# The release's examples, and those in its manual, compile and run unchanged against this source.
+# The release's examples, and those in its manual that use our crates, compile and run unchanged against this source.
 examples() {
     git ls-files -z | tar -c --null -T - | unpack_copy examples
     git archive $release engine/examples net/examples net/server/examples \

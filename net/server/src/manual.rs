@@ -12,6 +12,9 @@ use crate::cpu::commands::CATALOG;
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const REGENERATE: &str = "QUORATE_UPDATE_DOCS=1 cargo test --workspace --test unit_server manual";
 
+/// A longer syntax is unreadable in a table.
+const SYNTAX_BYTES_MAX: usize = 800;
+
 const COMMANDS_INTRO: &str = "\
 # Commands
 
@@ -41,7 +44,7 @@ fn command_reference_is_current() {
     let shipped = CATALOG.all().filter(|spec| !spec.name.starts_with("example."));
     // A container that cannot be called alone is represented by its subcommands.
     for spec in shipped.filter(|spec| spec.subcommands.is_empty() || spec.accepts(1)) {
-        let line = row(&[&format!("`{}`", spec.syntax()), &escape(spec.summary)]);
+        let line = command_row(&spec.syntax().to_string(), spec.summary);
         groups.entry(spec.group.name()).or_default().insert(spec.name, line);
     }
     let mut page = COMMANDS_INTRO.to_owned();
@@ -112,6 +115,14 @@ fn assert_current(name: &str, body: &str) {
         fs::write(&path, &expected).unwrap();
     }
     assert!(fs::read_to_string(&path).unwrap() == expected, "{name} is out of date; run {REGENERATE}");
+}
+
+fn command_row(syntax: &str, summary: &str) -> String {
+    if syntax.len() <= SYNTAX_BYTES_MAX {
+        return row(&[&format!("`{syntax}`"), &escape(summary)]);
+    }
+    let name = syntax.split(['<', '[']).next().unwrap_or(syntax).trim_end();
+    row(&[&format!("`{name} ...`"), &format!("{} `HELP {name}` lists its options.", escape(summary))])
 }
 
 fn key_row(key: &Key) -> String {

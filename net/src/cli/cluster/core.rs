@@ -25,9 +25,9 @@ enum Command {
     ///
     /// A group is lost when its leader and so many other replicas are gone that the survivors may lack acknowledged
     /// writes. Requests then fail with UNAVAILABLE and the missing incarnations. A paused or partitioned process still
-    /// has its data, so wait for it if you can. This command permanently discards writes that only the missing
-    /// incarnations held, increments the group's loss generation, and makes those incarnations exit if they are still
-    /// running.
+    /// has its data, and by default so does a killed one, so wait for it or start it. This command permanently discards
+    /// writes that only the missing incarnations held, increments the group's loss generation, and makes those
+    /// incarnations exit if they are still running.
     AcceptLoss(AcceptLoss),
     /// Restore the vote of a core node that lost its disk
     ///
