@@ -31,6 +31,20 @@ pub(crate) fn pin(processor: u16) {
     }
 }
 
+/// Keeps the calling thread from interrupting another one when it wakes. Its share of the processor stays.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "no safe wrapper sets the policy")]
+pub(crate) fn stop_preempting() {
+    let priority: libc::c_int = 0;
+    // SAFETY: the kernel only reads its `sched_param`, which is one `int`. Thread 0 is the caller.
+    if unsafe { libc::syscall(libc::SYS_sched_setscheduler, 0, libc::SCHED_BATCH, &raw const priority) } != 0 {
+        tracing::debug!(error = %io::Error::last_os_error(), "cannot give a thread the policy SCHED_BATCH");
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn stop_preempting() {}
+
 /// Starts a thread that serves no data.
 pub(crate) fn spawn<T: Send + 'static>(
     name: &str,

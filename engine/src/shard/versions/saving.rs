@@ -138,8 +138,9 @@ impl Versions {
         };
         journal.synced = journal.in_flight;
         let len = journal.waiting.partition_point(|(arrival, _)| *arrival <= journal.synced);
-        let (ready, owners) = (journal.waiting.drain(..len).collect::<Vec<_>>(), Owners::of(engine));
-        for (group, id) in ready.into_iter().filter_map(|(_, id)| Some((owners.get(id.slot)?, id))) {
+        let owner_of = |id: StreamId| engine.group_slots().find(|(_, slots)| slots.contains(id.slot));
+        let ready: Vec<_> = journal.waiting.drain(..len).filter_map(|(_, id)| Some((owner_of(id)?, id))).collect();
+        for (group, id) in ready {
             self.activate(group).0.unlogged.push(id);
         }
         self.wake_at = Some(Instant(0));

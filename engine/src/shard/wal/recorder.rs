@@ -1,7 +1,7 @@
 //! Turns the changes of an engine into the batches of a [write-ahead log](crate::shard::wal), and tells it what is synced.
 //!
 //! # Invariants
-//! D1. One batch is in flight at a time, and it has all changes of the groups that it is about.
+//! D1. One batch is in flight at a time. It has all changes of the groups that it is about, or the oldest entries of a long backlog.
 //! D2. A message that says what a replica holds or has promised leaves only when a later state of that replica is in the
 //! [`Ring`] or synced. To its receiver that is a delay in the network. A leader counts only what it has there itself.
 //! D3. An entry leaves memory only when it is in a batch. So a slow disk fills the log, which refuses writes.
@@ -44,7 +44,8 @@ const DEBT_SLICES_MAX: usize = 32;
 const DEBT_DIVISOR: usize = 256;
 /// A batch that is in flight for so long closes the ring. That bounds what a power cut can take from a slow disk.
 const FLIGHT_MAX: Duration = Duration::from_secs(1);
-const SPARE_BYTES_MAX: usize = 4 << 20;
+/// A backlog of entries is written in batches of this fraction of the log's memory, and a checkpoint adds at most as much.
+const BATCHES_PER_LOG: usize = 8;
 
 /// How a log is written.
 #[derive(Clone, Copy, Debug)]
@@ -103,6 +104,8 @@ pub struct Recorder {
     probe_at: Option<Instant>,
     /// The longest log that the first checkpoint of a replica includes.
     log_bytes_max: usize,
+    /// The size at which a batch takes no more of a backlog.
+    batch_bytes: usize,
     /// How much of the last file counts toward its replacement.
     file_bytes: u64,
     /// Where the log ends after the last batch that was sealed.
@@ -199,6 +202,7 @@ impl Recorder {
             lag: LagMeter::default(),
             probe_at: None,
             log_bytes_max: SLICES_PER_BATCH * limits.slice_bytes,
+            batch_bytes: (engine.settings().log_bytes / BATCHES_PER_LOG).max(SLICES_PER_BATCH * limits.slice_bytes),
             file_bytes: end.offset(),
             end,
         }
@@ -231,12 +235,7 @@ impl Recorder {
         match self.flight {
             Flight::Idle { .. } => {
                 let is_due = self.batch_at(versions).is_some_and(|at| at <= now);
-                let is_ready = is_due && self.backlog.advance(engine, &self.tracks, &self.changed, &mut self.next);
-                let batch = is_ready.then(|| self.seal(engine, versions, now))?;
-                if matches!(self.flight, Flight::Writing { is_awaited: false, .. }) {
-                    self.release(engine, versions, now);
-                }
-                Some(batch)
+                is_due.then(|| self.try_seal(engine, versions, now))?
             }
             Flight::Writing { since, .. } => {
                 let shared = engine.shared_mut();
@@ -276,7 +275,7 @@ impl Recorder {
             }
         }
         engine.shared_mut().disk.record_sync(now, now.since(since));
-        batch.clear(SPARE_BYTES_MAX);
+        batch.clear(self.batch_bytes + self.batch_bytes / 4);
         self.flight = Flight::Idle { since, spare: batch, had_records };
     }
 
@@ -313,6 +312,8 @@ impl Recorder {
             while self.has_slice() && is_missing(&self) {
                 self.record_slice(engine, now, self.limits.slice_bytes);
             }
+            self.collect(engine, versions, now);
+            self.record_commits(engine, now);
             let mut batch = self.seal(engine, versions, now);
             writer.append(disk, &mut batch)?;
             self.land(engine, now, batch);
@@ -470,8 +471,10 @@ impl Recorder {
 
     fn has_slice(&self) -> bool {
         let Checkpoints { due, are_blocked, debt, bytes, entry_bytes, .. } = &self.checkpoints;
-        let has_room =
-            || *bytes < SLICES_PER_BATCH * self.limits.slice_bytes || (*debt > 0 && *bytes < 2 * entry_bytes);
+        let has_room = || {
+            *bytes < SLICES_PER_BATCH * self.limits.slice_bytes
+                || (*debt > 0 && *bytes < self.batch_bytes.min(2 * entry_bytes))
+        };
         !due.is_empty() && !are_blocked && has_room()
     }
 
@@ -533,9 +536,29 @@ impl Recorder {
         Some(if is_full || !has_room { since } else { since.saturating_add(self.limits.interval) })
     }
 
+    /// Returns the batch that is due, unless a backlog of entries needs more turns.
+    #[inline(never)]
+    fn try_seal(&mut self, engine: &mut Engine, versions: &mut Versions, now: Instant) -> Option<Batch> {
+        // What the ring has released may have changed groups.
+        self.review(engine, now);
+        if self.backlog.advance(engine, &self.tracks, &self.changed, &mut self.next) {
+            self.collect(engine, versions, now);
+            self.record_commits(engine, now);
+        } else if self.next.records().len() >= self.batch_bytes {
+            // The messages that wait for the backlog go on waiting.
+            self.intake = Intake::Closed;
+            self.backlog.pause();
+        } else {
+            return None;
+        }
+        let batch = self.seal(engine, versions, now);
+        if matches!(self.flight, Flight::Writing { is_awaited: false, .. }) {
+            self.release(engine, versions, now);
+        }
+        Some(batch)
+    }
+
     fn seal(&mut self, engine: &mut Engine, versions: &mut Versions, now: Instant) -> Batch {
-        self.collect(engine, versions, now);
-        self.record_commits(engine, now);
         let is_awaited = !self.try_publish();
         let checkpoints = &mut self.checkpoints;
         let (len, is_done) = (self.next.records().len(), checkpoints.due.is_empty());

@@ -9,7 +9,7 @@
 //! |---|---|
 //! | 0 | [`FORMAT`] |
 //! | 1 | The position that the newer half follows |
-//! | 2 | The position at which a later process has appended the records |
+//! | 2 | The batch in which a later process has appended the records |
 //! | 3, 5 | For each half, the position of the last batch with records before it |
 //! | 4, 6 | For each half, the length of its records, and the CRC-32C of that position and of them |
 //!
@@ -132,19 +132,18 @@ impl Ring {
 /// process has published. If not, nothing has changed. It may be repeated, also after a crash in the middle.
 pub(crate) fn drain(mapping: &mut dyn Mapping, disk: &mut impl Disk) -> Result<bool, WalError> {
     let (end, tail, last) = find_end(disk)?;
-    let unwritten = read_after(mapping, last.map(position)).filter(|_| tail != Tail::Damaged);
-    let Some(mut batch) = unwritten else { return Ok(false) };
+    let Some(mut batch) = read_after(mapping, last, tail) else { return Ok(false) };
     let mut writer = Writer::open_before(disk, end, tail)?;
     if !batch.records().is_empty() {
-        mapping.store(DRAINED * size_of::<u64>(), position(end.after(&batch)));
+        mapping.store(DRAINED * size_of::<u64>(), signature((end.after(&batch), batch.records().len())));
         writer.append(disk, &mut batch)?;
         writer.confirm(disk)?;
     }
     Ok(true)
 }
 
-/// Returns the records that follow the batch at `last`, or `None` if the ring is damaged or follows another one.
-fn read_after(mapping: &dyn Mapping, last: Option<u64>) -> Option<Batch> {
+/// Returns the records that follow the batch `last`, or `None` if the ring is damaged or follows another one.
+fn read_after(mapping: &dyn Mapping, last: Option<(End, usize)>, tail: Tail) -> Option<Batch> {
     let half_bytes = half_bytes(mapping)?;
     let load = |word: usize| {
         let mut bytes = [0; size_of::<u64>()];
@@ -160,9 +159,13 @@ fn read_after(mapping: &dyn Mapping, last: Option<u64>) -> Option<Batch> {
             .then_some(records)
     };
     let newer = (0..2).find(|half| load(0) == FORMAT && load(FOLLOWS[*half]) == load(NEWER))?;
-    let follows_log = |half: usize| load(FOLLOWS[half]) == ANY || Some(load(FOLLOWS[half])) == last;
+    // A damaged batch behind the one that a half names is in the ring, or was never acknowledged.
+    let follows_log = |half: usize| match load(FOLLOWS[half]) {
+        ANY => tail != Tail::Damaged,
+        follows => last.is_some_and(|(end, _)| position(end) == follows),
+    };
     let halves: &[usize] = match () {
-        () if Some(load(DRAINED)) == last => &[],
+        () if Some(load(DRAINED)) == last.map(signature) => &[],
         () if follows_log(newer) => &[newer],
         () if follows_log(1 - newer) => &[1 - newer, newer],
         () if planted::is(durability::OLD_LOG_PASSES) => &[],
@@ -183,6 +186,11 @@ fn half_bytes(mapping: &dyn Mapping) -> Option<usize> {
 /// Names the last batch of a log. That is never [`ANY`], because a file begins with an empty batch.
 fn position(End { file, batch: [start, _] }: End) -> u64 {
     file.rotate_left(32) ^ (start / BLOCK_BYTES as u64)
+}
+
+/// Tells a batch from one that a copy of the log has at the same position.
+fn signature((end, records_bytes): (End, usize)) -> u64 {
+    position(end) ^ (records_bytes as u64).reverse_bits()
 }
 
 fn seed(follows: u64) -> u32 {

@@ -13,8 +13,7 @@ pub(crate) fn ring_bytes(log_bytes: usize) -> usize {
 pub(crate) struct WalMemory {
     /// Resident from the start.
     pub(crate) ring_bytes: u64,
-    /// The most that the batches take. Each CPU collects one while another is written. A batch usually fits half of the ring, but
-    /// behind a slow disk it can take all entries of the CPU's log.
+    /// What the batches take under load. Each CPU collects one while another is written, and ends one at an eighth of its log memory.
     pub(crate) batch_bytes: u64,
 }
 
@@ -46,7 +45,7 @@ impl WalMemory {
             Durability::Async => ring_bytes(usize::try_from(share).unwrap_or(usize::MAX)) as u64,
             Durability::Sync => 0,
         };
-        Self { ring_bytes: cpus * ring, batch_bytes: cpus * 2 * share.max(ring / 2) }
+        Self { ring_bytes: cpus * ring, batch_bytes: cpus * (share / 4).max(ring) }
     }
 
     pub(crate) fn total_bytes(self) -> u64 {
@@ -65,10 +64,10 @@ mod tests {
     #[test]
     fn each_cpu_has_two_batches_and_in_async_mode_a_ring() {
         for (lines, expected_mib) in [
-            ("", [16, 128]),
-            ("cpus = 'auto'", [16, 128]),
-            ("log_memory = '1 GiB'\ncpus = 2", [128, 2048]),
-            ("durability = 'sync'", [0, 128]),
+            ("", [16, 16]),
+            ("cpus = 'auto'", [16, 16]),
+            ("log_memory = '1 GiB'\ncpus = 2", [128, 256]),
+            ("durability = 'sync'", [0, 16]),
             ("durability = 'memory'", [0, 0]),
         ] {
             let config = config(lines);
@@ -88,6 +87,6 @@ mod tests {
             config.default_to_memory_limit(1 << 30);
             config.build().unwrap().node().memory_bytes_max >> 20
         };
-        assert_eq!(["memory", "sync", "async"].map(default_mib), [660, 564, 552]);
+        assert_eq!(["memory", "sync", "async"].map(default_mib), [660, 648, 636]);
     }
 }

@@ -85,7 +85,7 @@ impl Row {
             Self::Connections => front.conns.wake_at(maintenance_at),
             Self::Control => now_if(front.env.shared.exchange.has_mail(front.env.id)),
             Self::Calls => now_if(front.env.shared.exchange.calls.has_queued(front.env.id)),
-            Self::Synced => now_if(cpu.wal.has_synced()),
+            Self::Synced => now_if(cpu.wal.has_batch()),
             Self::Reads => now_if(front.listings.is_due()),
             Self::Watches => now_if(front.conns.ended_watches.has_due()),
             Self::Shard if cpu.shard.has_work() => NOW,

@@ -71,14 +71,15 @@ impl Wal {
         }
     }
 
-    pub(crate) fn has_synced(&self) -> bool {
-        matches!(self, Self::Recording(thread) if thread.has_synced())
+    pub(crate) fn has_batch(&self) -> bool {
+        matches!(self, Self::Recording(thread) if thread.has_batch())
     }
 
-    /// Tells the shard if its disk is full or its batch is synced. Returns whether the batch is.
+    /// Hands over the last turn's batch, and tells the shard if its disk is full or its batch is synced. Returns whether the batch is.
     #[inline]
     pub(crate) fn receive_synced(&mut self, now: Instant, shard: &mut Shard) -> bool {
         let Self::Recording(thread) = self else { return false };
+        thread.send_queued();
         shard.engine_mut().set_disk_full(thread.is_full());
         thread.record_slow(shard.engine().is_disk_slow());
         thread.take_synced().map(|batch| shard.handle_synced(now, batch)).is_some()

@@ -111,7 +111,12 @@ impl WalDir {
             let remedy = format!("correct the configuration, or delete {} and restore again", self.path.display());
             return Err(LoadError { path, problem, remedy });
         }
+        let rings = manifest.rings.clone();
         rings::drain(&self.path, &mut manifest).map_err(|(file, error)| LoadError::new(&self.path, &file, &error))?;
+        if let Some(drained) = rings.filter(|_| manifest.rings.is_none()) {
+            manifest::store(&self.path, &manifest).map_err(|error| LoadError::new(&self.path, &path, &error.into()))?;
+            rings::remove_if_unused(Path::new(&drained));
+        }
         Ok(Some(Found { path: self.path.clone(), manifest, is_damaged: Arc::default(), superseded: Vec::new() }))
     }
 

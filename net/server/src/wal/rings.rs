@@ -14,6 +14,7 @@ use std::time::Duration;
 use quorate_engine::control::state::Saved;
 use quorate_engine::wal::{Ring, WalError, drain_ring};
 use rustix::fs::{FallocateFlags, fallocate, statfs};
+use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
 use super::disk::FileDisk;
@@ -97,29 +98,33 @@ impl Owner {
     }
 }
 
-/// Completes the logs of a dead process from its rings. If they are whole then, the manifest says so and the rings are freed.
+/// Completes the logs of a dead process from its rings. If they are whole then, `manifest` says so and names no rings. The
+/// caller may store it, and then [free](remove_if_unused) them.
 ///
 /// # Errors
-/// The file of a log that cannot be read or written.
+/// A file that cannot be used now. The rings are kept for another attempt.
 pub(super) fn drain(log_dir: &Path, manifest: &mut Manifest) -> Result<(), (PathBuf, WalError)> {
     let Some(path) = manifest.rings.clone().map(PathBuf::from) else { return Ok(()) };
     let _lock = match lock_for(&path, log_dir) {
         Ok(lock) => lock,
-        Err(error) => {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
             tracing::warn!(
                 path = %path.display(),
-                %error,
-                "cannot use the ring of the last process, which had its last writes; that is expected after a power cut; \
-                 otherwise put node.ring_dir on a tmpfs that outlives the process and its container"
+                "the ring of the last process is gone, and with it any writes that were not synced; that is expected after a power \
+                 cut; otherwise put node.ring_dir on a tmpfs that outlives the process and its container"
             );
             return Ok(());
         }
+        Err(error) => return Err((path, error.into())),
     };
     let drain_one = |cpu: u16| {
         let mut disk = FileDisk::new(log_dir, manifest.stamp, cpu.into());
-        let file = File::options().read(true).write(true).open(path.join(cpu.to_string()));
-        let Ok(mut mapping) = file.and_then(|file| FileMapping::new(&file)) else { return Ok(Saved::Part) };
-        drain_ring(&mut mapping, &mut disk).map_err(|error| (disk.path(), error))
+        let ring = path.join(cpu.to_string());
+        match File::options().read(true).write(true).open(&ring).and_then(|file| FileMapping::new(&file)) {
+            Ok(mut mapping) => drain_ring(&mut mapping, &mut disk).map_err(|error| (disk.path(), error)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Saved::Part),
+            Err(error) => Err((ring, error.into())),
+        }
     };
     let drained: Vec<_> = std::thread::scope(|scope| {
         let spawn = |cpu| std::thread::Builder::new().spawn_scoped(scope, move || drain_one(cpu));
@@ -136,8 +141,6 @@ pub(super) fn drain(log_dir: &Path, manifest: &mut Manifest) -> Result<(), (Path
         return Ok(());
     }
     (manifest.saved, manifest.rings) = (Saved::Acknowledged, None);
-    manifest::store(log_dir, manifest).map_err(|error| (log_dir.join(manifest::NAME), error.into()))?;
-    let _ = fs::remove_dir_all(path);
     Ok(())
 }
 
@@ -152,8 +155,8 @@ pub(super) fn is_default_dir_short_lived() -> bool {
 
 /// Locks the rings of a log. After a reboot, any user could have made a directory of their name.
 fn lock_for(path: &Path, log_dir: &Path) -> io::Result<File> {
-    if !is_dir_of(path, fs::metadata(log_dir.join(manifest::NAME))?.uid())? {
-        return Err(io::Error::other("it belongs to another user"));
+    if !is_dir_of(path, geteuid().as_raw())? && !is_dir_of(path, fs::metadata(log_dir.join(manifest::NAME))?.uid())? {
+        return Err(ErrorKind::NotFound.into());
     }
     let file = File::open(path.join(OWNER))?;
     for _ in 0..LOCK_ATTEMPTS {
@@ -163,7 +166,7 @@ fn lock_for(path: &Path, log_dir: &Path) -> io::Result<File> {
             Err(TryLockError::Error(error)) => return Err(error),
         }
     }
-    Err(io::Error::other("its process still runs, so this log is a copy"))
+    Err(io::Error::new(ErrorKind::ResourceBusy, "its process still runs, so this directory is a copy of that one's"))
 }
 
 fn sweep(parent: &Path) {
@@ -173,9 +176,9 @@ fn sweep(parent: &Path) {
 }
 
 /// Removes the rings of a process that has ended, if no manifest names them. In doubt they stay.
-fn remove_if_unused(path: &Path) {
+pub(super) fn remove_if_unused(path: &Path) {
     let lock_if_unused = || {
-        is_dir_of(path, rustix::process::geteuid().as_raw()).ok().filter(|is_own| *is_own)?;
+        is_dir_of(path, geteuid().as_raw()).ok().filter(|is_own| *is_own)?;
         let lock = File::open(path.join(OWNER)).ok().filter(|file| file.try_lock().is_ok())?;
         let owner = serde_json::from_reader(io::BufReader::new(&lock)).ok().filter(Owner::is_in_sight)?;
         let is_unused = match manifest::load::<Manifest>(Path::new(&owner.path)) {

@@ -18,6 +18,10 @@ use crate::scheduler;
 pub(crate) struct WriterThread {
     batches: Sender<Batch>,
     synced: Receiver<Batch>,
+    /// A batch that is handed over in the next turn.
+    queued: Option<Batch>,
+    /// Whether a ring spares acknowledgements the wait for the disk.
+    has_ring: bool,
     /// Whether the batch in flight waits for free space. Relaxed, because it publishes no other data.
     is_full: Arc<AtomicBool>,
     /// What was last logged about the disk.
@@ -38,8 +42,12 @@ impl WriterThread {
             !watcher.stop.phase().refuses_work()
         });
         let mut writer = Writer::open_before(&mut disk, log.end, log.tail)?;
+        let has_ring = shared.rings.get().is_some();
         let thread = scheduler::spawn(&format!("wal-{cpu}"), move || {
             let _guard = shared.panic_guard();
+            if has_ring {
+                scheduler::stop_preempting();
+            }
             let written = to_write.into_iter().try_for_each(|mut batch: Batch| {
                 let has_records = !batch.records().is_empty();
                 writer.append(&mut disk, &mut batch)?;
@@ -63,12 +71,23 @@ impl WriterThread {
             }
             written.map(|()| (writer, disk))
         })?;
-        Ok(Self { batches, synced, is_full, is_slow: false, thread })
+        Ok(Self { batches, synced, queued: None, has_ring, is_full, is_slow: false, thread })
     }
 
-    pub(crate) fn send(&self, batch: Batch) {
-        // A writer that has ended confirms nothing more, and its error fails the node or `finish`.
-        let _ = self.batches.send(batch);
+    /// Waking the thread takes a system call. With a ring, this turn's acknowledgements leave first.
+    pub(crate) fn send(&mut self, batch: Batch) {
+        self.queued = Some(batch);
+        if !self.has_ring {
+            self.send_queued();
+        }
+    }
+
+    #[inline]
+    pub(crate) fn send_queued(&mut self) {
+        if let Some(batch) = self.queued.take() {
+            // A writer that has ended confirms nothing more, and its error fails the node or `finish`.
+            let _ = self.batches.send(batch);
+        }
     }
 
     /// Logs when the disk becomes slow, and when that ends.
@@ -86,8 +105,9 @@ impl WriterThread {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn has_synced(&self) -> bool {
-        !self.synced.is_empty()
+    /// Whether a batch waits to be handed over or taken back.
+    pub(crate) fn has_batch(&self) -> bool {
+        self.queued.is_some() || !self.synced.is_empty()
     }
 
     pub(crate) fn take_synced(&self) -> Option<Batch> {
@@ -95,7 +115,8 @@ impl WriterThread {
     }
 
     /// Waits for the batch in flight, and returns it if it was not taken yet.
-    pub(crate) fn finish(self) -> io::Result<(Writer, FileDisk, Option<Batch>)> {
+    pub(crate) fn finish(mut self) -> io::Result<(Writer, FileDisk, Option<Batch>)> {
+        self.send_queued();
         drop(self.batches);
         let (writer, disk) = self.thread.join().map_err(|_| io::Error::other("the writer has panicked"))??;
         Ok((writer, disk, self.synced.try_recv().ok()))

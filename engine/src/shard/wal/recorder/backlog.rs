@@ -1,7 +1,7 @@
-//! Spreads the copy of a long backlog of entries over turns. After a slow sync, the next batch may take all of the log's memory.
+//! Spreads the copy of a long backlog of entries over turns. After a slow sync, that may be all of the log's memory.
 //!
 //! # Bounds
-//! A turn copies one slice, and twice what has been appended since the last. So the copy ends, and the batch is at most twice the backlog.
+//! A turn copies one slice, and twice what has been appended since the last. So the copy ends.
 
 use super::Track;
 use crate::engine::Engine;
@@ -19,6 +19,11 @@ pub(super) struct EntryBacklog {
 impl EntryBacklog {
     pub(super) fn new(slice_bytes: usize) -> Self {
         Self { slice_bytes, left_bytes: None }
+    }
+
+    /// Forgets the last slice, because the entries that arrive until the next one are not those of a turn.
+    pub(super) fn pause(&mut self) {
+        self.left_bytes = None;
     }
 
     /// Adds a slice of the entries of the `changed` groups to a batch, unless all fit this turn. Returns whether they do.
