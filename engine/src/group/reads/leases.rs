@@ -16,6 +16,7 @@ use crate::base::ids::{Epoch, ReplicaId};
 use crate::base::planted::{self, read_lease};
 use crate::base::time::{Instant, nanos};
 use crate::config::{LeaseLength, Settings};
+use crate::group::leader::replication::Status;
 use crate::group::{Group, Role, Shared};
 use crate::protocol::message::{Envelope, Message};
 
@@ -87,7 +88,7 @@ impl Group {
     /// Returns the active epoch that this replica leads.
     pub(crate) fn led_epoch(&self) -> Option<Epoch> {
         let Role::Leader(leader) = &self.role else { return None };
-        (!leader.replication.is_adopted()).then_some(self.config.epoch)
+        matches!(leader.replication.status(), Status::Serving { .. }).then_some(self.config.epoch)
     }
 
     /// Records that the process which led an epoch has exited. A takeover that has begun may already wait for its lease.
