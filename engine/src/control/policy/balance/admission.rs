@@ -8,6 +8,7 @@ use core::time::Duration;
 
 use super::layout::Holder;
 use super::load::Loads;
+use super::repair::has_source;
 use super::targets::Targets;
 use super::{Order, OrderError, group_ids};
 use crate::base::feature::FeatureVersion;
@@ -36,7 +37,7 @@ impl Admission {
         now: Instant,
         decision: Decision,
     ) -> Result<Decision, OrderError> {
-        let copies = state.copies_for(&decision);
+        let copies = copies_to_check(loads, state, &decision);
         if copies.is_empty() {
             return Ok(decision);
         }
@@ -48,7 +49,7 @@ impl Admission {
         let checked = room.check_all(&copies);
         if matches!(checked, Err(OrderError::Full { .. })) && state.feature_version() >= FeatureVersion::V7 {
             let directed = Order::Drain { node, targets: choose_targets(loads, holders, state, now, node) }.decision();
-            return room.check_all(&state.copies_for(&directed)).map(|()| directed);
+            return room.check_all(&copies_to_check(loads, state, &directed)).map(|()| directed);
         }
         checked.map(|()| decision)
     }
@@ -64,6 +65,14 @@ impl Admission {
         self.asked_at = None;
         Ok(())
     }
+}
+
+/// Returns the copies that a decision would start, except those of unknown size that have no source. No leader will report that size,
+/// and the other groups must not wait for it.
+fn copies_to_check(loads: &Loads, state: &State, decision: &Decision) -> Vec<(GroupId, NodeId)> {
+    let mut copies = state.copies_for(decision);
+    copies.retain(|(group, _)| loads.size_of(*group).is_some() || has_source(state, *group));
+    copies
 }
 
 /// Returns a node with room for each group of `from` that has one.

@@ -186,7 +186,7 @@ impl Round<'_> {
 }
 
 /// Whether the live members of a group can change its membership: they are enough for a takeover, or its leader has a write quorum.
-fn has_source(state: &State, group: GroupId) -> bool {
+pub(super) fn has_source(state: &State, group: GroupId) -> bool {
     let Some(active) = state.group(group).map(|record| record.active()) else { return false };
     let is_live = |replica: ReplicaId| state.live_incarnation(replica.node) == Some(replica);
     let live_count = active.members.iter().filter(|member| member.replica().is_some_and(is_live)).count();

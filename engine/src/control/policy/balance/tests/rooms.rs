@@ -46,6 +46,25 @@ fn a_drain_that_copies_nothing_waits_for_no_report() {
 }
 
 #[test]
+fn a_drain_after_an_outage_waits_for_no_size_of_a_group_without_a_leader() {
+    let mut cluster = Cluster::of_five();
+    (3..=4).for_each(|node| cluster.stop(node));
+    cluster.balancer = Balancer::default();
+    let drain = operation::Decision::Drain { node: NodeId(3), is_wanted: true };
+    let admit = |cluster: &mut Cluster| {
+        for node in [1, 2, 5].map(NodeId) {
+            let (from, report) = (cluster.state.current(node).unwrap(), vec![cluster.load_of(node)]);
+            cluster.balancer.record_load(cluster.now, from, report);
+        }
+        cluster.balancer.admit(&cluster.state, cluster.now, drain.clone())
+    };
+    assert!(matches!(admit(&mut cluster), Err(OrderError::Unreported(_))));
+    cluster.now = cluster.now.saturating_add(Duration::from_secs(1));
+    assert_eq!(admit(&mut cluster), Ok(drain.clone()));
+    assert_eq!(cluster.balancer.loads.size_of(GroupId(2)), None);
+}
+
+#[test]
 fn more_replicas_are_refused_if_they_do_not_fit() {
     let mut cluster = Cluster::of_five();
     let Operation::Set { key, value, version } = Operation::configure_quorums(QuorumConfig::initial(5, 3)) else {
