@@ -139,7 +139,7 @@ impl Versions {
         journal.synced = journal.in_flight;
         let len = journal.waiting.partition_point(|(arrival, _)| *arrival <= journal.synced);
         let owner_of = |id: StreamId| engine.group_slots().find(|(_, slots)| slots.contains(id.slot));
-        let ready: Vec<_> = journal.waiting.drain(..len).filter_map(|(_, id)| Some((owner_of(id)?, id))).collect();
+        let ready: Vec<_> = journal.waiting.drain(..len).filter_map(|(_, id)| Some((owner_of(id)?.0, id))).collect();
         for (group, id) in ready {
             self.activate(group).0.unlogged.push(id);
         }

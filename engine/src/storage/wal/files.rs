@@ -196,8 +196,11 @@ pub(crate) fn read_batches(
     read_batches_from(disk, &mut start, |_, records| visit(records))
 }
 
-/// Returns where a log ends, what follows it, and its last batch with records, with their length.
-pub(crate) fn find_end(disk: &mut impl Disk) -> Result<(End, Tail, Option<(End, usize)>), WalError> {
+/// A batch in a log, with the length of its records.
+pub(crate) type Written = (End, usize);
+
+/// Returns where a log ends, what follows it, and its last batch with records.
+pub(crate) fn find_end(disk: &mut impl Disk) -> Result<(End, Tail, Option<Written>), WalError> {
     let (mut start, mut last) = (start_of(disk)?, None);
     let (end, _, tail) = read_batches_from(disk, &mut start, |batch, records| {
         last = if records.is_empty() { last } else { Some((batch, records.len())) };

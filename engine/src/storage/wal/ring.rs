@@ -8,7 +8,7 @@
 //! | Word | Field |
 //! |---|---|
 //! | 0 | [`FORMAT`] |
-//! | 1 | The position that the newer half follows |
+//! | 1 | The position that the newer half follows, [scrambled](scramble) |
 //! | 2 | The batch in which a later process has appended the records |
 //! | 3, 5 | For each half, the position of the last batch with records before it |
 //! | 4, 6 | For each half, the length of its records, and the CRC-32C of that position and of them |
@@ -26,7 +26,7 @@ use core::fmt::Debug;
 
 use crc32c::{crc32c, crc32c_append};
 
-use super::files::{Disk, End, Writer, find_end};
+use super::files::{Disk, End, Writer, Written, find_end};
 use super::{BLOCK_BYTES, Batch, Tail, WalError};
 use crate::base::planted::{self, durability};
 
@@ -114,7 +114,7 @@ impl Ring {
         (self.half, self.len, self.checksum) = (1 - self.half, 0, seed(follows));
         self.store_content();
         self.store(FOLLOWS[self.half], follows);
-        self.store(NEWER, follows);
+        self.store(NEWER, scramble(follows));
     }
 
     #[inline]
@@ -143,7 +143,7 @@ pub(crate) fn drain(mapping: &mut dyn Mapping, disk: &mut impl Disk) -> Result<b
 }
 
 /// Returns the records that follow the batch `last`, or `None` if the ring is damaged or follows another one.
-fn read_after(mapping: &dyn Mapping, last: Option<(End, usize)>, tail: Tail) -> Option<Batch> {
+fn read_after(mapping: &dyn Mapping, last: Option<Written>, tail: Tail) -> Option<Batch> {
     let half_bytes = half_bytes(mapping)?;
     let load = |word: usize| {
         let mut bytes = [0; size_of::<u64>()];
@@ -158,7 +158,7 @@ fn read_after(mapping: &dyn Mapping, last: Option<(End, usize)>, tail: Tail) -> 
         (u64::from(checksum) == content & u64::from(u32::MAX) || planted::is(durability::RING_UNCHECKED))
             .then_some(records)
     };
-    let newer = (0..2).find(|half| load(0) == FORMAT && load(FOLLOWS[*half]) == load(NEWER))?;
+    let newer = (0..2).find(|half| load(0) == FORMAT && scramble(load(FOLLOWS[*half])) == load(NEWER))?;
     // A damaged batch behind the one that a half names is in the ring, or was never acknowledged.
     let follows_log = |half: usize| match load(FOLLOWS[half]) {
         ANY => tail != Tail::Damaged,
@@ -189,8 +189,13 @@ fn position(End { file, batch: [start, _] }: End) -> u64 {
 }
 
 /// Tells a batch from one that a copy of the log has at the same position.
-fn signature((end, records_bytes): (End, usize)) -> u64 {
+fn signature((end, records_bytes): Written) -> u64 {
     position(end) ^ (records_bytes as u64).reverse_bits()
+}
+
+/// Consecutive positions often differ in one bit, and one wrong bit must not select the other half.
+fn scramble(position: u64) -> u64 {
+    position.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 fn seed(follows: u64) -> u32 {

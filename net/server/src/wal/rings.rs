@@ -50,7 +50,7 @@ impl RingDir {
     /// Creates `count` rings for the log in `log_dir`. All their memory is reserved, so that no later write can fail.
     pub(crate) fn create(parent: &Path, log_dir: &Path, count: u16, ring_bytes: usize) -> io::Result<(Self, Rings)> {
         let parent = parent.canonicalize()?;
-        if statfs(&parent)?.f_type != libc::TMPFS_MAGIC as _ {
+        if !is_tmpfs(&parent)? {
             return Err(io::Error::other("it is not on a tmpfs"));
         }
         sweep(&parent);
@@ -190,6 +190,11 @@ pub(super) fn remove_if_unused(path: &Path) {
     if let Some(_lock) = lock_if_unused() {
         let _ = fs::remove_dir_all(path);
     }
+}
+
+fn is_tmpfs(path: &Path) -> io::Result<bool> {
+    // The two types differ between C libraries.
+    Ok(i128::from(statfs(path)?.f_type) == i128::from(libc::TMPFS_MAGIC))
 }
 
 fn is_dir_of(path: &Path, user: u32) -> io::Result<bool> {

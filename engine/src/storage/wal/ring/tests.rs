@@ -132,6 +132,10 @@ fn an_older_copy_of_the_files_is_refused_and_left_alone() {
 #[test]
 fn a_wrong_bit_is_refused_or_harmless() {
     let mut process = Process::serving();
+    // The halves then follow the positions 2 and 3, which differ in one bit.
+    process.record(b"synced, ");
+    process.seal();
+    process.sync();
     process.record(b"in flight");
     process.seal();
     process.record(b", collected");
@@ -141,7 +145,7 @@ fn a_wrong_bit_is_refused_or_harmless() {
         let (mut mapping, mut disk) = (process.mapping.reopened(), process.disk.clone());
         mapping.edit(|bytes| bytes[byte] ^= 1 << bit);
         if drain(&mut mapping, &mut disk).unwrap() {
-            assert_eq!(content(&mut disk), b"\x01in flight, collected", "byte {byte}, bit {bit}");
+            assert_eq!(content(&mut disk), b"\x01synced, in flight, collected", "byte {byte}, bit {bit}");
         } else {
             refused_count += 1;
         }
