@@ -28,6 +28,11 @@ impl MemoryMapping {
         self.memory().writes_left = Some(writes);
     }
 
+    /// Takes back [`MemoryMapping::die_after`], unless the process has died.
+    pub fn survive(&self) {
+        self.memory().writes_left = None;
+    }
+
     /// Whether the process has died at a write.
     #[must_use]
     pub fn has_died(&self) -> bool {

@@ -34,6 +34,10 @@ const RARE_POINTS: &[(&str, &[&str])] = &[
     ("a core node lost unsynced writes", &["slow core disks", "stops"]),
     ("a link that dropped large packets counted as cut", &["wrong MTU"]),
     ("a bit flipped in the last batch", &["write-ahead log"]),
+    ("all processes were killed at once", &["async log"]),
+    ("a process died while it wrote its ring", &["async log"]),
+    ("a ring exposed an older copy of its log", &["async log"]),
+    ("a wrong bit in a ring was detected", &["async log"]),
     ("a loss was accepted with survivors", &["sparse", "losses", "database"]),
     ("a database had what the cluster has lost", &["sparse", "losses", "database"]),
     ("a read waited for its lease in vain", &["sparse", "local reads", "reordering"]),
@@ -107,6 +111,18 @@ fn events_are_read_before_their_emit_entry() {
 fn chained_writes_are_refused_without_effect_at_the_daemons_defaults() {
     let features = ["pipelines", "takeovers", "!no faults", "!batch intervals"];
     search(&features, &mut ["a write was refused because its chain had broken"].into(), |missing| missing.is_empty());
+}
+
+#[test]
+fn killed_processes_lose_nothing_and_need_no_operator_at_the_daemons_defaults() {
+    let features = ["async log", "!losses", "lazy followers", "!batch intervals", "!upgrade"];
+    let points = [
+        "all processes were killed at once",
+        "a process died while it wrote its ring",
+        "a ring had what the files lacked",
+        "a batch did not fit the ring",
+    ];
+    search(&features, &mut points.into(), |missing| missing.is_empty());
 }
 
 #[test]

@@ -71,6 +71,7 @@ const OF_WORKLOADS: &[&[&str]] = &[
     &stops::SOMETIMES,
     &versions::SOMETIMES,
     &wal::SOMETIMES,
+    &wal::rings::SOMETIMES,
     &workers::SOMETIMES,
 ];
 

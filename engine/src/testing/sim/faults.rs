@@ -216,7 +216,7 @@ impl Sim {
         let Some(core) = &self.core else { return false };
         // A group that has yet to shrink to one replica may keep the damaged one.
         let keeps_a_copy = core.state.quorum_config().replicas() > 1;
-        is_up(id) && keeps_a_copy && core.can_lose(id, is_up) && !self.is_repair_pending()
+        is_up(id) && keeps_a_copy && core.can_lose(id, is_up) && !self.is_any_dying() && !self.is_repair_pending()
     }
 
     /// Whether a replica is damaged, or would be again after a power cut. No fault may destroy another copy meanwhile.
@@ -263,10 +263,13 @@ impl Sim {
         }
     }
 
+    /// Whether every group can go on without the data of this node, and of those that are down.
+    pub(super) fn can_lose_node(&self, id: NodeId) -> bool {
+        self.core.as_ref().is_some_and(|core| core.can_lose(id, |node| self.nodes[&node].shard.is_some()))
+    }
+
     pub(super) fn crash(&mut self, id: NodeId, length: u64) {
-        let is_bearable =
-            self.core.as_ref().is_some_and(|core| core.can_lose(id, |node| self.nodes[&node].shard.is_some()));
-        if self.nodes[&id].shard.is_some() && is_bearable && !self.is_repair_pending() {
+        if self.nodes[&id].shard.is_some() && self.can_lose_node(id) && !self.is_repair_pending() {
             self.nodes.entry(id).and_modify(|node| node.wal = None);
             self.end(id, length);
         }

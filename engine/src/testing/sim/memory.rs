@@ -107,7 +107,7 @@ impl Sim {
 
     /// Checks the entries that a turn has appended to the groups that were closed before it.
     fn judge_closed_groups(&mut self, id: NodeId, before: &Closed) {
-        if before.is_empty() {
+        if before.is_empty() || self.nodes[&id].shard.is_none() {
             return;
         }
         self.note(LED_WITH_FULL_MEMBER);

@@ -14,6 +14,7 @@ use super::plan::Route;
 use super::routing::{self, Connections, Origin};
 use super::swarm::Feature;
 use super::workloads::versions;
+use super::workloads::wal::Wal;
 use super::{End, Event, LossGen, Sim};
 use crate::base::feature::UpgradeStage;
 use crate::base::ids::{EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
@@ -64,7 +65,7 @@ pub(super) struct Node {
     /// Readers of published values, used by its other threads.
     lines: FlatMap<GroupId, LeasedReader>,
     pub(super) connections: Connections,
-    pub(super) wal: Option<super::workloads::wal::Wal>,
+    pub(super) wal: Option<Wal>,
     meter: Meter,
 }
 
@@ -197,17 +198,15 @@ impl Sim {
                 shard.review_nodes(roster());
             }
         }
-        let batch = performer.end_turn(shard, count == 0, rng.bool());
+        let (unrecorded_len, batch) = performer.end_turn(shard, count == 0, rng.bool());
+        if node.wal.as_ref().is_some_and(Wal::has_died) {
+            sent.truncate(unrecorded_len);
+            return self.end_mid_write(id, sent);
+        }
         node.meter.record_turn(shard.engine_mut(), clock, Duration::ZERO);
         let wants_turn = !node.inbox.is_empty() || shard.has_work();
         let wake_at = earlier(shard.wake_at(), node.connections.wake_at(clock));
-        self.note_engine(id);
-        self.judge_turn(replica, &notices);
-        self.watch(id);
-        self.observe_versions(id);
-        self.observe_relays(id);
-        self.observe_messages(id);
-        self.note_relayed(id, &sent);
+        self.observe_turn(replica, &notices, &sent);
         if let Some(batch) = batch {
             self.begin_sync(id, batch);
         }
@@ -220,6 +219,17 @@ impl Sim {
             let at = self.true_time(id, at).max(self.now + 1_000);
             self.want_turn(id, at);
         }
+    }
+
+    fn observe_turn(&mut self, replica: ReplicaId, notices: &[Notice], sent: &[Sent]) {
+        let id = replica.node;
+        self.note_engine(id);
+        self.judge_turn(replica, notices);
+        self.watch(id);
+        self.observe_versions(id);
+        self.observe_relays(id);
+        self.observe_messages(id);
+        self.note_relayed(id, sent);
     }
 
     fn note_engine(&mut self, id: NodeId) {
@@ -534,7 +544,13 @@ pub(super) struct Performer<'a> {
 }
 
 impl Performer<'_> {
-    fn end_turn(&mut self, shard: &mut Shard<Origin>, is_idle: bool, acknowledges_early: bool) -> Option<Batch> {
+    /// Returns how many outputs have left before the log recorded the turn, and the batch that is due.
+    fn end_turn(
+        &mut self,
+        shard: &mut Shard<Origin>,
+        is_idle: bool,
+        acknowledges_early: bool,
+    ) -> (usize, Option<Batch>) {
         self.serve_all(shard);
         if acknowledges_early {
             shard.acknowledge_early(self);
@@ -545,7 +561,7 @@ impl Performer<'_> {
         if shard.engine().is_receiving_value() {
             self.sent.push(Sent::Note(super::workloads::transactions::PRECOPIED));
         }
-        shard.flush(self)
+        (self.sent.len(), shard.flush(self))
     }
 
     fn handle(&mut self, shard: &mut Shard<Origin>, placement: &Placement, inbound: &Inbound) {

@@ -21,6 +21,7 @@ impl Sim {
         self.trace(7, 0, self.now);
         self.is_healed = true;
         self.links.heal();
+        self.spare_dying();
         if self.plan.has(Feature::FullNodes) {
             self.report_memory();
         }

@@ -39,9 +39,12 @@ pub(in crate::testing::sim) struct Loaded {
 }
 
 impl Sim {
-    /// Stops one node, or all: cleanly, or by a power cut if they have write-ahead logs.
+    /// Stops one node, or all: cleanly, or by a power cut if they have write-ahead logs. With rings, any set may be killed.
     pub(in crate::testing::sim) fn stop_nodes(&mut self, id: NodeId, length: u64) {
         if self.is_damaged() || self.core.as_ref().is_none_or(|core| !core.state.is_formed()) {
+            return;
+        }
+        if self.try_kill_processes(length) {
             return;
         }
         self.nodes.values_mut().flat_map(|node| &mut node.wal).for_each(|wal| wal.is_doomed |= self.rng.u8(..4) == 0);

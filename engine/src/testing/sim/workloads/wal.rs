@@ -1,24 +1,26 @@
 //! The workload of [`WAL_SEEDS`]: that of [clean stops](super::stops), on nodes with write-ahead logs, and with power cuts.
 //!
 //! In `sync` nothing may be lost. A power cut comes at any write, sync or removal; a sync fails now and then, which ends the
-//! process and leaves the page cache. With `async` logs, an operator accepts the losses.
+//! process and leaves the page cache. An `async` log has a [ring](rings), and only the loss of that may lose a write.
 //! In half of the seeds, a bit may flip in the last synced batch of a node that is down, if the other disks are enough to go on.
+
+pub(in crate::testing::sim) mod rings;
 
 use core::ops::Range;
 use core::time::Duration;
 
 use fastrand::Rng;
 
+use self::rings::{Fate, SharedRing};
 use super::stops::{DOWN_MIN_NS, DataDir, Loaded};
 use crate::base::ids::{NodeId, ReplicaId};
 use crate::base::time::Instant;
 use crate::control::state::Saved;
 use crate::shard::Shard;
-use crate::shard::wal::{Batch, End, Limits, Log, Mode, Recovery, Ring, Tail, Writer};
+use crate::shard::wal::{Batch, End, Limits, Log, Recovery, Tail, Writer};
 use crate::storage::wal::files::read_batches;
 use crate::storage::wal::tail::SECTOR_BYTES;
 use crate::testing::disk::MemoryDisk;
-use crate::testing::mapping::MemoryMapping;
 use crate::testing::sim::plan::{MS, Plan};
 use crate::testing::sim::routing::Origin;
 use crate::testing::sim::swarm::Feature;
@@ -40,7 +42,8 @@ pub(in crate::testing::sim) const SOMETIMES: [&str; 7] = [
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::testing::sim) struct WalPlan {
-    mode: Mode,
+    /// The size of each ring, if the logs are `async`.
+    ring_bytes: Option<usize>,
     limits: Limits,
     sync_ns: u64,
     /// One in this many syncs fails.
@@ -52,13 +55,13 @@ pub(in crate::testing::sim) struct WalPlan {
 impl WalPlan {
     /// Fast disks that practically never fail.
     pub(super) const STEADY: Self = Self {
-        mode: Mode::Sync,
+        ring_bytes: None,
         limits: Limits { interval: Duration::from_micros(100), file_bytes: 1 << 20, slice_bytes: 1 << 12 },
         sync_ns: 10_000,
         failure_odds: u32::MAX,
         has_flips: false,
     };
-    pub(super) const ASYNC: Self = Self { mode: Mode::Async, ..Self::STEADY };
+    pub(super) const ASYNC: Self = Self { ring_bytes: Some(1 << 16), ..Self::STEADY };
     /// Every sync fails that may.
     pub(super) const FAILING_ASYNC: Self = Self { failure_odds: 1, ..Self::ASYNC };
 }
@@ -68,6 +71,7 @@ impl WalPlan {
 pub(in crate::testing::sim) struct Wal {
     writer: Writer,
     disk: MemoryDisk,
+    ring: Option<SharedRing>,
     in_flight: Option<Batch>,
     /// The last batch with records and their length, unless the log cannot be read without it.
     last: Option<(End, usize)>,
@@ -85,8 +89,10 @@ impl Plan {
             file_bytes: 1 << rng.u8(if is_tiny { 14..17 } else { 17..21 }),
             slice_bytes: 1 << rng.u8(if is_tiny { 4..12 } else { 5..13 }),
         };
+        // From a copy of the generator, so that the rest of the plan does not depend on the mode. A third of the rings overflow often.
+        let ring_bytes: usize = 1 << Rng::with_seed(rng.get_seed()).fork().u8(8..18);
         self.wal = Some(WalPlan {
-            mode: if self.has(Feature::AsyncLog) { Mode::Async } else { Mode::Sync },
+            ring_bytes: self.has(Feature::AsyncLog).then_some(ring_bytes),
             limits,
             sync_ns: 10_000 << rng.u8(..9),
             failure_odds: 200 << rng.u8(..8),
@@ -96,6 +102,11 @@ impl Plan {
 }
 
 impl Wal {
+    /// Whether its process has died at a write to the ring.
+    pub(in crate::testing::sim) fn has_died(&self) -> bool {
+        self.ring.as_ref().is_some_and(SharedRing::has_died)
+    }
+
     pub(in crate::testing::sim) fn close(mut self, shard: &mut Shard<Origin>, now: Instant) -> MemoryDisk {
         if let Some(mut batch) = self.in_flight {
             self.writer.append(&mut self.disk, &mut batch).expect("memory takes all");
@@ -109,7 +120,7 @@ impl Wal {
 impl Sim {
     /// Opens the write-ahead log of a node that has just started, if the plan has one.
     pub(in crate::testing::sim) fn open_wal(&mut self, id: NodeId, loaded: Option<Loaded>) {
-        let Some(WalPlan { mode, limits, .. }) = self.plan.wal else { return };
+        let Some(WalPlan { ring_bytes, limits, .. }) = self.plan.wal else { return };
         let Loaded { mut disk, log } = loaded.unwrap_or_else(|| {
             let mut disk = MemoryDisk::default();
             Writer::create(&mut disk).expect("memory takes all");
@@ -118,15 +129,16 @@ impl Sim {
         if log.is_checkpointing {
             self.note(SOMETIMES[4]);
         }
-        let ring = (mode == Mode::Async).then(|| Ring::new(Box::new(MemoryMapping::new(1 << 16))));
+        let (ring, written) = ring_bytes.map(SharedRing::create).unzip();
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
-        node.shard.as_mut().expect("it has started").start_recording(ring, limits, log);
+        node.shard.as_mut().expect("it has started").start_recording(written, limits, log);
         let writer = Writer::open_before(&mut disk, log.end, log.tail).expect("memory takes all");
-        node.wal = Some(Wal { writer, disk, in_flight: None, last: None, is_doomed: false, delay_ns: 0 });
+        node.wal = Some(Wal { writer, disk, ring, in_flight: None, last: None, is_doomed: false, delay_ns: 0 });
     }
 
     /// Starts writing a batch to a node's disk.
     pub(in crate::testing::sim) fn begin_sync(&mut self, id: NodeId, batch: Batch) {
+        self.note_overflow(id, &batch);
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
         let (Some(wal), Some(plan), nonce) = (&mut node.wal, self.plan.wal, node.nonce) else { return };
         wal.in_flight = Some(batch);
@@ -154,9 +166,9 @@ impl Sim {
         if may_fail && wal.is_doomed && is_long && self.damaged.is_none() {
             return self.end(id, DOWN_MIN_NS);
         }
-        // With an `async` log, a failed sync ends the incarnation, which may hold the only sound copy.
+        // The files of an `async` log may still have a state that has been repaired since.
         let is_drawn = may_fail && self.rng.u32(..plan.failure_odds) == 0;
-        let fails = is_drawn && !(plan.mode == Mode::Async && self.is_repair_pending());
+        let fails = is_drawn && !(plan.ring_bytes.is_some() && self.is_repair_pending());
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
         let (shard, wal) = node.shard.as_mut().zip(node.wal.as_mut()).expect("the node is up");
         if fails {
@@ -164,6 +176,7 @@ impl Sim {
         }
         let mut batch = wal.in_flight.take().expect("it was scheduled");
         let len = batch.records().len();
+        let copy = wal.ring.as_ref().and_then(|ring| ring.draw_copy(&wal.disk, &batch, &mut self.rng));
         if wal.writer.append(&mut wal.disk, &mut batch).is_err() {
             wal.last = None;
             self.keep_wal(id, false);
@@ -176,22 +189,32 @@ impl Sim {
             wal.writer.confirm(&mut wal.disk).expect("memory takes all");
             wal.last = (!has_replaced_file).then(|| (wal.writer.end(), len));
         }
+        if let Some(ring) = &mut wal.ring {
+            ring.keep_copy(copy);
+        }
         shard.handle_synced(now, batch);
+        if wal.has_died() {
+            return self.end_mid_write(id, Vec::new());
+        }
         if has_replaced_file {
             self.note(SOMETIMES[3]);
         }
         self.want_turn(id, self.now);
     }
 
-    /// Leaves the log of a process that ends without a clean stop to the next one.
-    pub(in crate::testing::sim) fn keep_wal(&mut self, id: NodeId, is_power_cut: bool) {
+    /// Leaves the log of a process that ends without a clean stop to the next one. With a ring, only some ends that may be
+    /// power cuts are.
+    pub(in crate::testing::sim) fn keep_wal(&mut self, id: NodeId, may_cut_power: bool) {
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
-        let (Some(Wal { mut writer, mut disk, in_flight, last, is_doomed, .. }), Some(plan)) =
+        let (Some(Wal { mut writer, mut disk, ring, in_flight, last, is_doomed, .. }), Some(plan)) =
             (node.wal.take(), self.plan.wal)
         else {
             return;
         };
         let (replica, nonce) = (ReplicaId { node: id, incarnation: node.incarnation }, node.nonce);
+        // The draw is the same for all nodes that end at this moment.
+        let wants_power_cut = may_cut_power && (is_doomed || Rng::with_seed(self.now).bool());
+        let fate = ring.as_ref().map(|ring| self.draw_fate(id, ring, wants_power_cut));
         let flipped = last.filter(|_| plan.has_flips && self.can_lose_disk(id) && self.rng.u8(..3) == 0);
         let flipped = flipped.filter(|_| !self.is_repair_pending());
         if let Some(mut batch) = in_flight.filter(|_| flipped.is_none()) {
@@ -201,7 +224,7 @@ impl Sim {
             let _ = writer.append(&mut disk, &mut batch);
             self.note(SOMETIMES[1]);
         }
-        if is_power_cut {
+        if fate.map_or(may_cut_power, |fate| fate == Fate::PowerCut) {
             disk.cut_power(&mut self.rng)
         } else {
             disk.restart()
@@ -216,7 +239,11 @@ impl Sim {
         if tail == Tail::Torn {
             self.note(SOMETIMES[6]);
         }
-        let saved = if plan.mode == Mode::Sync && tail != Tail::Damaged { Saved::Acknowledged } else { Saved::Part };
+        let saved = match ring.zip(fate) {
+            Some(ended) => self.recover_ring(ended, &mut disk, flipped.is_none()),
+            None if tail == Tail::Damaged => Saved::Part,
+            None => Saved::Acknowledged,
+        };
         self.disks.insert(id, DataDir { replica, nonce, saved, disk });
     }
 
@@ -228,12 +255,19 @@ impl Sim {
         self.nodes[&id].shard.is_some() || self.disks.get(&id).is_some_and(|dir| dir.saved != Saved::Part)
     }
 
-    /// A repaired replica stays corrupt on disk until its new checkpoint is synced.
+    /// A repaired replica stays corrupt on disk until its new checkpoint is synced. A ring may know of the damage before the files do.
     pub(in crate::testing::sim) fn would_resume_corrupt(&self, id: NodeId) -> bool {
-        let open = self.nodes[&id].wal.as_ref().map(|wal| &wal.disk);
-        let Some(mut disk) = open.or_else(|| self.disks.get(&id).map(|dir| &dir.disk)).cloned() else { return false };
-        let mut recovery = Recovery::default();
-        recovery.read_after_crash(&mut disk, &self.plan.settings(), |_| true).expect("it was written here");
-        recovery.into_groups().iter().any(|group| !group.is_sound)
+        let is_corrupt = |mut disk: MemoryDisk| {
+            let mut recovery = Recovery::default();
+            recovery.read_after_crash(&mut disk, &self.plan.settings(), |_| true).expect("it was written here");
+            recovery.into_groups().iter().any(|group| !group.is_sound)
+        };
+        match &self.nodes[&id].wal {
+            Some(Wal { disk, ring, .. }) => {
+                is_corrupt(disk.clone())
+                    || ring.as_ref().is_some_and(|ring| is_corrupt(ring.drained_into(disk.clone())))
+            }
+            None => self.disks.get(&id).is_some_and(|dir| is_corrupt(dir.disk.clone())),
+        }
     }
 }
