@@ -16,6 +16,8 @@ mod distance;
 mod exits;
 #[path = "../suite/scenarios/memory.rs"]
 mod memory;
+#[path = "../suite/scenarios/rings.rs"]
+mod rings;
 #[path = "../suite/scenarios/stops/rules.rs"]
 mod stops;
 #[expect(dead_code, reason = "the suite uses the rest")]
@@ -124,14 +126,32 @@ const SEARCHES: &[Search] = &[
     (eviction::ANY_KEY, 100001166, &["eviction"]),
     (moves::RELEASED_EARLY, 100000010, &["moves"]),
     (moves::NEVER_RELEASED, 100000007, &["moves"]),
-    (durability::ACK_BEFORE_SYNC, 10100001292, &["write-ahead log", "!losses", "!cuts", "!pauses", "!partitions"]),
+    (
+        durability::ACK_BEFORE_SYNC,
+        10100001292,
+        &["write-ahead log", "!async log", "!losses", "!cuts", "!pauses", "!partitions"],
+    ),
     (
         durability::FSYNC_RETRIED,
         10100157830,
-        &["write-ahead log", "!losses", "!moves", "!reordering", "!takeovers", "!cuts", "!pauses", "!partitions"],
+        &[
+            "write-ahead log",
+            "!async log",
+            "!losses",
+            "!moves",
+            "!reordering",
+            "!takeovers",
+            "!cuts",
+            "!pauses",
+            "!partitions",
+        ],
     ),
-    (durability::LEADER_NOT_SYNCED, 160100005996, &["write-ahead log", "!losses", "!cuts", "!pauses", "!partitions"]),
-    (durability::PAGE_CACHE_TRUSTED, 120101003920, &["write-ahead log", "!losses"]),
+    (
+        durability::LEADER_NOT_SYNCED,
+        160100005996,
+        &["write-ahead log", "!async log", "!losses", "!cuts", "!pauses", "!partitions"],
+    ),
+    (durability::PAGE_CACHE_TRUSTED, 120101003920, &["write-ahead log", "!async log", "!losses"]),
     (WATCH_RESUMES_AT_THE_END, 20100001216, &["relays", "moves"]),
     (quorate_engine::planted::messages::LAST_ENTRY_REPEATED, 100000222, &["relays", "leases", "moves"]),
     (quorate_engine::planted::messages::GAP_NOT_REPORTED, 30100000924, &["relays", "leases", "stops"]),
@@ -139,7 +159,7 @@ const SEARCHES: &[Search] = &[
     (FEED_SKIPS_AN_EVENT, 100000134, &["feed", "sparse"]),
     (quorate_engine::planted::STALE_LOAD, 150100001101, &["read-through"]),
     (quorate_engine::planted::UNWRITTEN_KEY_EVICTED, 80100001006, &["read-through"]),
-    (common::LOADED_VERSIONS_UNSENT, 50101022744, &["version vectors", "async log"]),
+    (common::LOADED_VERSIONS_UNSENT, 50101022744, &["version vectors", "async log", "losses"]),
     (common::VERSIONED_ANSWERED_TWICE, 100000310, &["version vectors", "panics"]),
     (common::FEATURE_GATE_DROPPED, 100000008, &["upgrade", "delay buffers"]),
     // These two have scenarios too. The searches show that the simulator notices stale reads.
@@ -214,6 +234,11 @@ const SCENARIOS: &[(u32, fn())] = &[
     (resuming::PROMISE_NOT_SAVED, stops::a_promise_is_kept),
     (resuming::GRANTS_NOT_SAVED, stops::a_read_lease_that_was_granted_is_waited_for),
     (durability::DAMAGE_IS_A_TAIL, stops::damage_inside_a_log_is_not_taken_for_a_torn_tail),
+    (durability::RING_CLAIMS_ALL, rings::all_processes_are_killed_and_resume_with_what_they_acknowledged),
+    (durability::OLD_LOG_PASSES, rings::an_older_copy_of_a_log_does_not_keep_its_incarnation),
+    (durability::OVERFLOW_ACKNOWLEDGED, rings::a_write_that_is_larger_than_the_ring_waits_for_the_disk),
+    (durability::RING_UNCHECKED, rings::a_ring_with_a_wrong_bit_is_not_used),
+    (durability::RING_LENGTHENS_LEASE, rings::a_ring_does_not_lengthen_the_read_lease_that_a_failover_waits_for),
     // It needs the simulator with the real consensus.
     (UNDAMPED_RECOVERY, || drop(run(STORM_SEEDS.start, Mode::Core))),
 ];

@@ -8,6 +8,7 @@ mod cutovers;
 mod effects;
 mod quorums;
 mod stops;
+mod wal;
 mod words;
 
 use std::collections::VecDeque;
@@ -33,6 +34,7 @@ use super::parcel::OwnedMessage;
 use crate::util::flat::{FlatMap, FlatSet};
 pub(super) use quorums::configuring;
 pub use stops::Stopped;
+pub use wal::Killed;
 use words::in_words;
 
 /// How a request ended.
@@ -72,6 +74,8 @@ pub struct Cluster {
     machines: Machines,
     /// The running processes.
     nodes: FlatMap<NodeId, (ReplicaId, Engine)>,
+    /// The logs of those that have one.
+    wals: FlatMap<NodeId, wal::Wal>,
     stage: Stage,
     cut: FlatSet<(NodeId, NodeId)>,
     paused: FlatSet<NodeId>,
@@ -127,6 +131,7 @@ impl Cluster {
             upgrade: UpgradeStage::Finalized,
             machines: Machines::default(),
             nodes: FlatMap::new(),
+            wals: FlatMap::new(),
             stage: Stage::default(),
             cut: FlatSet::new(),
             paused: FlatSet::new(),
@@ -146,6 +151,7 @@ impl Cluster {
     /// Stops a node: its memory and its connections are gone.
     pub fn crash(&mut self, node: NodeId) {
         let Some((gone, _)) = self.nodes.remove(&node) else { return };
+        self.wals.remove(&node);
         self.paused.remove(&node);
         self.stage.places.remove(&gone);
         self.stage.links.retain(|(from, to), _| *from != node && *to != node);
@@ -296,6 +302,7 @@ impl Cluster {
         let Some((me, engine)) = self.nodes.get_mut(&node) else { return };
         self.stage.perform((node, *me), engine.end_turn(now));
         self.stage.perform((node, *me), engine.give_up_superseded());
+        self.end_wal_turn(node);
     }
 
     /// Delivers the next message from one node to another, and ends the receiver's turn. Returns whether there was one.
@@ -350,6 +357,7 @@ impl Cluster {
             self.end_turn(node);
             self.engine_mut(node).set_idle(false);
             is_behind |= self.engine(node).is_behind() && !self.paused.contains(&node);
+            is_behind |= self.take_wal_work(node);
         }
         let links: Vec<(NodeId, NodeId)> = self.stage.links.keys().copied().collect();
         let delivered = links.into_iter().filter(|(from, to)| self.deliver(*from, *to)).count();

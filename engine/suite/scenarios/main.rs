@@ -28,6 +28,7 @@ mod outages;
 mod panics;
 mod quorums;
 mod replication;
+mod rings;
 mod silence;
 mod sim;
 mod sink;

@@ -6,7 +6,7 @@ use quorate_engine::scheduler::{self, Backlog, Job};
 use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::testing::disk::MemoryDisk;
 use quorate_engine::wal::backup::GroupBackup;
-use quorate_engine::wal::{Batch, Disk, Limits, Mode, Recovery, Writer};
+use quorate_engine::wal::{Batch, Disk, Limits, Recovery, Writer};
 
 use crate::support::{A, G, config, fixed_lease, warm};
 use crate::wal::Wal;
@@ -52,7 +52,7 @@ impl Wal {
 fn a_checkpoint_waits_for_its_slice_and_takes_as_much_as_that_grants() {
     let turns = [1, 4096].map(|steps| {
         let mut cluster = filled();
-        let mut wal = Wal::start(&mut cluster, Mode::Sync, Limits::default());
+        let mut wal = Wal::start(&mut cluster, Limits::default());
         begin_spent_turn(&mut cluster);
         assert!(wal.end_turn(&mut cluster) < VALUE.len());
         assert!(wal.recorder.wake_at(&wal.versions).is_some_and(|at| at <= cluster.now()), "it stays due");
@@ -65,7 +65,7 @@ fn a_checkpoint_waits_for_its_slice_and_takes_as_much_as_that_grants() {
 fn a_checkpoint_keeps_up_with_large_entries_on_the_least_budget() {
     const ENTRY_BYTES: usize = 64 << 10;
     let mut cluster = filled();
-    let mut wal = Wal::start(&mut cluster, Mode::Sync, Limits { file_bytes: 1, ..Limits::default() });
+    let mut wal = Wal::start(&mut cluster, Limits { file_bytes: 1, ..Limits::default() });
     wal.finish_checkpoint(&mut cluster, 4096);
     let mut turns_with_two_files = 0;
     for _ in 0..200 {
@@ -91,7 +91,7 @@ fn a_backlog_of_entries_is_copied_in_slices_although_more_arrive() {
         // Nothing commits before the batch is synced, and the leader limits uncommitted entries to a share of its log.
         let config = Config { log_bytes: 16 << 20, ..config() };
         let mut cluster = warm(config.clone());
-        let mut wal = Wal::start(&mut cluster, Mode::Sync, Limits { slice_bytes: VALUE.len(), ..Limits::default() });
+        let mut wal = Wal::start(&mut cluster, Limits { slice_bytes: VALUE.len(), ..Limits::default() });
         wal.finish_checkpoint(&mut cluster, 4096);
         let (mut key_count, first_keys) = (0, cluster.engine(A).key_count());
         let mut write = |cluster: &mut Cluster, len: usize| {

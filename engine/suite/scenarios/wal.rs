@@ -2,13 +2,12 @@
 
 use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::testing::disk::MemoryDisk;
-use quorate_engine::testing::mapping::MemoryMapping;
 use quorate_engine::versions::Versions;
-use quorate_engine::wal::{Limits, Log, Mode, Recorder, Ring, Writer};
+use quorate_engine::wal::{Limits, Log, Recorder, Writer};
 
 use crate::support::A;
 
-/// The write-ahead log of node A, on a disk that takes no time.
+/// The `sync` log of node A, on a disk that takes no time. It has a turn only when the test gives it one.
 pub(crate) struct Wal {
     pub(crate) recorder: Recorder,
     pub(crate) versions: Versions,
@@ -17,10 +16,9 @@ pub(crate) struct Wal {
 }
 
 impl Wal {
-    pub(crate) fn start(cluster: &mut Cluster, mode: Mode, limits: Limits) -> Self {
+    pub(crate) fn start(cluster: &mut Cluster, limits: Limits) -> Self {
         let (mut disk, mut versions) = (MemoryDisk::default(), Versions::new(""));
-        let ring = (mode == Mode::Async).then(|| Ring::new(Box::new(MemoryMapping::new(1 << 20))));
-        let recorder = Recorder::start((cluster.engine_mut(A), &mut versions), (ring, limits), Log::default());
+        let recorder = Recorder::start((cluster.engine_mut(A), &mut versions), (None, limits), Log::default());
         Self { recorder, versions, writer: Writer::create(&mut disk).expect("an empty disk"), disk }
     }
 

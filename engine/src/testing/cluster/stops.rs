@@ -5,7 +5,7 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{NodeId, ReplicaId};
 use crate::control::state::{Resumption, Saved};
 use crate::shard::versions::Versions;
-use crate::shard::wal::{Heir, Recorder, Recovery, WalError};
+use crate::shard::wal::{Heir, Log, Recorder, Recovery, WalError};
 use crate::testing::disk::MemoryDisk;
 
 /// A process that has stopped cleanly.
@@ -24,8 +24,14 @@ impl Cluster {
     /// # Panics
     /// If the node is down.
     pub fn stop(&mut self, node: NodeId) -> Stopped {
-        let (replica, now, mut disk) = (self.replica(node), self.now, MemoryDisk::default());
+        let (now, mut disk) = (self.now, MemoryDisk::default());
         Recorder::save(self.engine_mut(node), &mut Versions::new(""), now, &mut disk).expect("memory takes all");
+        self.end_with_log(node, disk)
+    }
+
+    /// Ends the process of a node, which leaves these files.
+    pub(super) fn end_with_log(&mut self, node: NodeId, disk: MemoryDisk) -> Stopped {
+        let replica = self.replica(node);
         let mut nonces = (0..=self.next_token).map(|number| FeatureVersion::LATEST.nonce(number));
         let nonce = nonces.find(|nonce| self.core().registered(node, *nonce).is_some()).expect("it has registered");
         self.crash(node);
@@ -43,7 +49,7 @@ impl Cluster {
         self.start_with_log(stopped, Saved::All)
     }
 
-    /// As [`Cluster::start_from`], as a new incarnation, like a node with an `async` log after a crash.
+    /// As [`Cluster::start_from`], as a new incarnation, like a node with an `async` log after a power cut.
     ///
     /// # Errors
     /// The log cannot be used; nothing has happened.
@@ -51,26 +57,33 @@ impl Cluster {
         self.start_with_log(stopped, Saved::Part)
     }
 
-    fn start_with_log(
+    fn start_with_log(&mut self, stopped: &Stopped, saved: Saved) -> Result<(), WalError> {
+        let (node, ..) = self.load(stopped, saved)?;
+        self.tell();
+        self.connect_to_all(node);
+        Ok(())
+    }
+
+    /// Registers a process and loads its log. It has had no input yet.
+    pub(super) fn load(
         &mut self,
         Stopped { disk, replica, nonce: old }: &Stopped,
         saved: Saved,
-    ) -> Result<(), WalError> {
+    ) -> Result<(NodeId, Log, Versions), WalError> {
         let mut recovery = Recovery::default();
         recovery.read(&mut disk.clone(), &self.settings(), |_| true)?;
         let (mut core, start) = (self.core().clone(), self.next_token + 1);
         let resumption = Resumption { replica: *replica, old: *old, new: FeatureVersion::LATEST.nonce(start), saved };
         let me = core.apply(&resumption.command()).registered.expect("the core accepts it");
-        assert_eq!(me == *replica, saved == Saved::All);
+        assert_eq!(me == *replica, saved != Saved::Part);
         let mut engine = self.new_engine(me);
         recovery.fit(&engine)?;
         (self.core, self.next_token) = (core, start);
         let heir = Heir { is_same_incarnation: me == *replica, start: u32::try_from(start).expect("few requests") };
-        recovery.resume(&mut engine, &mut Versions::new(""), self.now, heir);
+        let (log, mut versions) = (recovery.log(), Versions::new(""));
+        recovery.resume(&mut engine, &mut versions, self.now, heir);
         self.nodes.insert(replica.node, (me, engine));
         self.stage.places.insert(me, replica.node);
-        self.tell();
-        self.connect_to_all(replica.node);
-        Ok(())
+        Ok((replica.node, log, versions))
     }
 }

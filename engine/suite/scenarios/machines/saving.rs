@@ -8,10 +8,9 @@ use quorate_engine::machine::custom::{
     Call, Context, INSTANCE_BYTES_MAX, Machine, Machines, Maintenance, RestoreError, SnapshotPart,
 };
 use quorate_engine::testing::cluster::Cluster;
-use quorate_engine::wal::{Disk, Incomplete, Limits, Mode};
+use quorate_engine::wal::{Disk, Incomplete, Limits};
 
 use crate::support::{A, B, C, G, assert_starts, short_log};
-use crate::wal::Wal;
 
 const KEY: &[u8] = b"{k}";
 const ALL: &[NodeId] = &[A, B, C];
@@ -186,33 +185,27 @@ fn a_resumption_copies_the_state_to_a_replica_that_lacks_it() {
     assert_eq!(order(&mut cluster), "2");
 }
 
-impl Wal {
-    /// Starts one whose files are replaced after a few batches.
-    fn with_short_files(cluster: &mut Cluster) -> Self {
-        Self::start(cluster, Mode::Async, Limits { file_bytes: 16 << 10, ..Limits::default() })
-    }
+/// Gives node A a log whose files are replaced after a few batches.
+fn start_wal(cluster: &mut Cluster) {
+    cluster.start_wal(A, 1 << 20, Limits { file_bytes: 16 << 10, ..Limits::default() });
+}
 
-    /// Records 20 rounds of `write`. Returns the oldest file.
-    fn record(&mut self, cluster: &mut Cluster, write: impl Fn(&mut Cluster)) -> u64 {
-        for _ in 0..20 {
-            write(cluster);
-            cluster.run_for(20);
-            self.end_turn(cluster);
-        }
-        self.disk.files().expect("the disk is in memory").into_iter().min().expect("a log has a file")
+/// Records 20 rounds of `write`. Returns the oldest file.
+fn record(cluster: &mut Cluster, write: impl Fn(&mut Cluster)) -> u64 {
+    for _ in 0..20 {
+        write(cluster);
+        cluster.run_for(20);
     }
+    cluster.disk_mut(A).files().expect("the disk is in memory").into_iter().min().expect("a log has a file")
+}
 
-    /// Stops all nodes, and has node A lead with this log. Returns the error of the stop, if any.
-    fn restart(mut self, cluster: &mut Cluster) -> Option<String> {
-        let (now, engine) = (cluster.now(), cluster.engine_mut(A));
-        let closed = self.recorder.close(engine, &mut self.versions, now, (&mut self.writer, &mut self.disk));
-        IS_BROKEN.set(false);
-        let mut stopped = cluster.stop(A);
-        stopped.disk = self.disk;
-        cluster.start_from(&stopped).expect("the log is whole");
-        lead(cluster, A);
-        closed.err().map(|error| error.downcast::<Incomplete>().expect("no other error is injected").to_string())
-    }
+/// Stops node A, and has it lead with its log. Returns the error of the stop, if any.
+fn restart(cluster: &mut Cluster) -> Option<String> {
+    let (stopped, closed) = cluster.close_wal(A);
+    IS_BROKEN.set(false);
+    cluster.start_from(&stopped).expect("the log is whole");
+    lead(cluster, A);
+    closed.err().map(|error| error.downcast::<Incomplete>().expect("no other error is injected").to_string())
 }
 
 fn set_key(cluster: &mut Cluster) {
@@ -222,12 +215,12 @@ fn set_key(cluster: &mut Cluster) {
 #[test]
 fn a_failed_snapshot_does_not_replace_the_last_checkpoint() {
     let mut cluster = start(short_log(64), 0);
-    let mut wal = Wal::with_short_files(&mut cluster);
-    assert!(wal.record(&mut cluster, |cluster| drop(order(cluster))) > 0);
+    start_wal(&mut cluster);
+    assert!(record(&mut cluster, |cluster| drop(order(cluster))) > 0);
     IS_BROKEN.set(true);
-    let oldest = wal.record(&mut cluster, |cluster| drop(order(cluster)));
-    assert_eq!(wal.record(&mut cluster, set_key), oldest);
-    assert_eq!(wal.restart(&mut cluster), None);
+    let oldest = record(&mut cluster, |cluster| drop(order(cluster)));
+    assert_eq!(record(&mut cluster, set_key), oldest);
+    assert_eq!(restart(&mut cluster), None);
     assert_eq!(order(&mut cluster), "42");
 }
 
@@ -235,19 +228,19 @@ fn a_failed_snapshot_does_not_replace_the_last_checkpoint() {
 fn checkpoints_go_on_once_the_instance_has_been_resumed_and_has_changed() {
     for is_first in [false, true] {
         let mut cluster = start(short_log(64), 0);
-        let mut wal = Wal::with_short_files(&mut cluster);
+        start_wal(&mut cluster);
         IS_BROKEN.set(is_first);
-        wal.record(&mut cluster, set_key);
+        record(&mut cluster, set_key);
         IS_BROKEN.set(true);
-        let oldest = wal.record(&mut cluster, set_key);
+        let oldest = record(&mut cluster, set_key);
         cluster.run_chores(ALL, 3, |_| {});
         assert_starts(&order(&mut cluster), "FROZEN");
         assert_eq!(maintain(&mut cluster, Maintenance::Resume), "1");
         cluster.run_chores(ALL, 10, |_| {});
         IS_BROKEN.set(false);
         assert_eq!(order(&mut cluster), "2");
-        assert!(wal.record(&mut cluster, set_key) > oldest);
-        assert_eq!(wal.restart(&mut cluster), None);
+        assert!(record(&mut cluster, set_key) > oldest);
+        assert_eq!(restart(&mut cluster), None);
         assert_eq!(order(&mut cluster), "3");
     }
 }
@@ -256,7 +249,8 @@ fn checkpoints_go_on_once_the_instance_has_been_resumed_and_has_changed() {
 fn a_log_that_lacks_an_instance_has_everything_else_and_its_stop_fails() {
     let mut cluster = start(short_log(64), 0);
     IS_BROKEN.set(true);
-    let error = Wal::with_short_files(&mut cluster).restart(&mut cluster).unwrap();
+    start_wal(&mut cluster);
+    let error = restart(&mut cluster).unwrap();
     assert_eq!(error, "the saved data lacks the state of instance \"{k}\" (snapshot panicked: as asked)");
     assert!(cluster.engine(A).instance_without_state().is_some());
     assert_eq!(cluster.status(A, G).key_count, 1);
