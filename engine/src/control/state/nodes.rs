@@ -168,9 +168,7 @@ impl State {
         for replica in back.iter().copied() {
             if self.down.remove(&replica) {
                 happened.push(Event::NodeBack { replica });
-                let copied = self.groups.iter().filter(|group| group.record.learners().contains(&replica));
-                let copied = copied.map(|group| group.record.active().group);
-                happened.extend(copied.map(|group| Event::ResyncStarted { group, replica }));
+                self.announce_resyncs(replica, happened);
                 // Groups may have lacked it when another node was drained.
                 self.place();
             }
@@ -188,6 +186,12 @@ impl State {
                 happened.push(Event::ClockRight { replica });
             }
         }
+    }
+
+    /// Reports the groups on which an incarnation that was down now catches up.
+    pub(super) fn announce_resyncs(&self, replica: ReplicaId, happened: &mut Vec<Event>) {
+        let copied = self.groups.iter().filter(|group| group.record.learners().contains(&replica));
+        happened.extend(copied.map(|group| Event::ResyncStarted { group: group.record.active().group, replica }));
     }
 
     /// Clears a node's health flags, which described its previous process.

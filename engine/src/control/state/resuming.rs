@@ -82,7 +82,11 @@ impl State {
     fn keep_incarnation(&mut self, replica: ReplicaId, new: u64, happened: &mut Vec<Event>) -> ReplicaId {
         let takeovers: Vec<Planned> = self.groups().filter_map(|record| takeover(record, replica)).collect();
         takeovers.iter().for_each(|planned| self.change(planned, happened));
+        let was_down = self.down.contains(&replica);
         self.assign_incarnation(replica, new, happened);
+        if was_down && self.feature_version >= FeatureVersion::V7 {
+            self.announce_resyncs(replica, happened);
+        }
         self.end_drain(replica.node, happened);
         self.place();
         replica
