@@ -135,11 +135,11 @@ impl Simulation {
         simulation
     }
 
-    /// Starts a node with its core store and no data.
+    /// Starts a node with its core store and no data. It is in `memory` mode, because a write-ahead log needs a thread.
     fn start(&mut self, node: u8, birth: Birth) {
         let [resp, native, peer] = [RESP_PORT, NATIVE_PORT, PEER_PORT].map(|port| address(node, port));
         let mut text = format!(
-            "node.id = {node}\nnode.data_dir = '{}/{node}'\n\
+            "node.id = {node}\nnode.durability = 'memory'\nnode.data_dir = '{}/{node}'\n\
              listen.resp = '{resp}'\nlisten.native = '{native}'\nlisten.peer = '{peer}'\n{}\n",
             self.dir.display(),
             (self.options.settings)(node)
