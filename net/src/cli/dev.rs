@@ -279,7 +279,7 @@ fn introduction(cluster: &LocalCluster, paint: Paint) -> String {
     // Writing to a string cannot fail.
     let _ = write!(
         out,
-        "\n  console    http://{}/\n  transport  {}\n  files      {}  (configuration and logs; removed on exit)\n\n\
+        "\n  console    http://{}/\n  transport  {}\n  files      {}  (configuration, data and logs; removed on exit)\n\n\
          {} after {} ms; press Ctrl-C to stop. Try next:\n\n  \
          redis-cli -p {port} set greeting hello\n  \
          {own} status --connect {}\n  \

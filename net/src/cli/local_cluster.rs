@@ -30,6 +30,7 @@ use quorate_client::clock;
 use quorate_server::io::reservation::{self, address};
 use quorate_server::node::Birth;
 use quorate_server::report::Report;
+use quorate_server::wal::dir::WalDir;
 use tempfile::TempDir;
 use thiserror::Error;
 
@@ -245,6 +246,8 @@ pub struct LocalNode {
     standalone_port: Option<u16>,
     cpus: u16,
     config: PathBuf,
+    /// The directory of its write-ahead log.
+    log_dir: PathBuf,
     is_cache: bool,
 }
 
@@ -490,6 +493,7 @@ impl LocalCluster {
             standalone_port,
             cpus: self.plan.cpu_count(),
             config,
+            log_dir: self.folder.path().join(format!("node-{id}/saved-{id}")),
             is_cache,
         });
         Ok(())
@@ -610,6 +614,16 @@ impl LocalNode {
     #[must_use]
     pub fn log_tail(&self) -> String {
         self.child.log_tail()
+    }
+}
+
+impl Drop for LocalNode {
+    /// Frees the rings that a killed node leaves outside the folder. A node that was started by hand has locked its log, and keeps them.
+    fn drop(&mut self) {
+        self.child.kill();
+        if self.log_dir.is_dir() {
+            drop(WalDir::open(&self.log_dir));
+        }
     }
 }
 

@@ -68,7 +68,7 @@ fn play(patients: u32, seed: u64, cluster: &mut LocalCluster, options: &LocalOpt
         ward.prescribe(cluster, &format!("{down} down"))?;
     }
 
-    // Killing a third node could destroy every copy of a write, so this one keeps its memory.
+    // The third node is only paused, so that the quorum is back as soon as it resumes.
     let ((clinic, patient), paused) = (ward.new_patient()?, ward.close_clinic());
     cluster.pause(paused);
     say(Tone::Bad, &format!("paused node {paused}"))?;

@@ -112,7 +112,7 @@ fn play(
     }
     if let Some(victim) = killed {
         cluster.start_again(victim, options).map_err(dev::failure)?;
-        say(Tone::Faint, &format!("node {victim} restarted empty and is catching up"))?;
+        say(Tone::Faint, &format!("node {victim} restarted with its data and is catching up on what it missed"))?;
     }
     let (are_equal, state) = (are_equal(cluster)?, desk.ask(&["SM.STATE", MACHINE])?.text());
     let last = expected.last().map_or("running", |(_, state)| state.as_str());

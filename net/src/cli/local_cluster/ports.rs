@@ -182,7 +182,6 @@ impl PortPlan {
             .set("node", "cpus", self.cpus)
             .set_text("node", "io", &options.io)
             .set_text("node", "poll", "adaptive")
-            .set("node", "save_on_stop", false)
             .set_some("node", "cache", list(&options.cache).filter(|_| id > all))
             .set_some("listen", "http", self.http_port(id).map(listener))
             .set_some("listen", "standalone", self.standalone_port(id).map(listener))
