@@ -9,13 +9,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
 
-use crate::load::{Arrival, Plan};
+use crate::clients::connection::Address;
+use crate::clients::native::NativeDriver;
+use crate::clients::resp::{Promise, RespDriver, call};
+use crate::clock::OsClock;
+use crate::load::{Arrival, Generator, Plan, Spacing};
 use crate::report::{Report, ResultLine};
 use crate::rounds::{Comparison, Row, UNNAMED, Valkey};
-use crate::systems::nodes::{CORE_NODES, Nodes, Options};
+use crate::systems::nodes::{CORE_NODES, Nodes, Options, VALUE};
 use crate::systems::peers::ratios::median;
 use crate::systems::peers::{etcd, redis};
-use crate::systems::process::{Program, TempFolder, find_program};
+use crate::systems::process::{Program, TempFolder, await_ready, find_program};
 use crate::systems::system::Setup;
 
 /// What to measure.
@@ -27,6 +31,9 @@ pub(crate) struct Trial {
     /// Distinct keys
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(10..=100_000_000))]
     keys: u64,
+    /// Writes per second at which the 99th percentile is compared
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
+    rate: u64,
     /// Only time the recovery from a crash of all nodes, with these keys and with a tenth of them
     #[arg(long)]
     recovery: bool,
@@ -40,6 +47,11 @@ const WINDOW: u32 = 512;
 /// A load is watched for checkpoints in slices of this length.
 const SLICE: Duration = Duration::from_millis(100);
 const SYNCS: u64 = 500;
+const CLIENTS: u32 = 50;
+const LARGE_VALUE: &[u8] = &[b'v'; 4096];
+const LARGE_WINDOW: u32 = 64;
+/// As many as the client of Valkey writes.
+const LARGE_KEYS: u64 = 1_000;
 
 impl Trial {
     pub(crate) fn run(&self, harness: &Path, report: &mut Report) -> Result<()> {
@@ -54,8 +66,15 @@ impl Trial {
                 |window| self.comparison.measure(&mut nodes.generator(window, self.keys)?, Arrival::Window(window));
             anyhow::Ok((measure(1)?.p50_us, measure(WINDOW)?.per_second, nodes))
         };
-        let (memory_p50, memory_rate, _) = of_mode("memory")?;
-        let (_, async_rate, _) = of_mode("async")?;
+        let (memory_p50, memory_rate, nodes) = of_mode("memory")?;
+        let memory_loads = self.measure_loads(&nodes)?;
+        drop(nodes);
+        let (_, async_rate, nodes) = of_mode("async")?;
+        let async_loads = self.measure_loads(&nodes)?;
+        let large = NativeDriver::with_keys(nodes.native(1), LARGE_WINDOW, LARGE_VALUE.to_vec(), LARGE_KEYS)?;
+        let mut large = Generator::new(Box::new(large), OsClock::start());
+        let large_rate = self.comparison.measure(&mut large, Arrival::Window(LARGE_WINDOW))?.per_second;
+        drop((large, nodes));
         let (sync_p50, sync_rate, nodes) = of_mode("sync")?;
         let mut rows = self.watch_checkpoints(&nodes)?;
         drop(nodes);
@@ -64,6 +83,15 @@ impl Trial {
             ("sync, window 512, writes/s", sync_rate, "memory", memory_rate),
             ("sync, window 1, p50 us", sync_p50, "fdatasync + memory", self.time_bare_syncs()? + memory_p50),
         ]);
+        let loads = async_loads.into_iter().zip(memory_loads);
+        rows.extend(loads.map(|((name, ours), (_, theirs))| (name, ours, "memory", theirs)));
+        if let Some(server) = self.valkey.find().map(Program::new) {
+            let (_processes, _folder, primary) =
+                redis::serve_appending(TempFolder::new_in(&self.dir())?, (&server, harness), 2)?;
+            let mut generator = resp_generator(RespDriver::connect(&primary, 1, LARGE_VALUE, Promise::Reply)?);
+            let theirs = self.comparison.measure(&mut generator, Arrival::Window(LARGE_WINDOW))?.per_second;
+            rows.push(("async, 4 KiB, window 64, writes/s", large_rate, "Valkey appendonly", theirs));
+        }
         let setup = Setup::three(harness, Some(WINDOW));
         if let Some(server) = find_program("etcd") {
             let mut running = etcd::start_in(TempFolder::new_in(&self.dir())?, &Program::new(server), &setup, "disk")?;
@@ -76,6 +104,23 @@ impl Trial {
             rows.push(("sync, window 512, writes/s", sync_rate, "Valkey WAITAOF", theirs));
         }
         Ok(rows)
+    }
+
+    /// Returns the figures in which the default mode is compared with `memory`, each with its name.
+    fn measure_loads(&self, nodes: &Nodes) -> Result<[(&'static str, f64); 4]> {
+        let paced = Arrival::Rate { per_second: self.rate, spacing: Spacing::Even };
+        let p99_us = self.comparison.measure(&mut nodes.generator(WINDOW, self.keys)?, paced)?.p99_us;
+        let rate = |clients: u32, window: u32| {
+            let driver = RespDriver::connect(&nodes.resp_address(1), clients as usize, VALUE, Promise::Reply)?;
+            let mut generator = resp_generator(driver.with_keys(self.keys));
+            anyhow::Ok(self.comparison.measure(&mut generator, Arrival::Window(window))?.per_second)
+        };
+        Ok([
+            ("async, paced, p99 us", p99_us),
+            ("async, SET, 1 client, writes/s", rate(1, 1)?),
+            ("async, SET, 50 clients, writes/s", rate(CLIENTS, CLIENTS)?),
+            ("async, SET, pipeline of 512, writes/s", rate(1, WINDOW)?),
+        ])
     }
 
     /// Overwrites keys for twice the time of a measurement. A node has two files during a checkpoint.
@@ -103,14 +148,37 @@ impl Trial {
 
     fn time_recoveries(&self, harness: &Path) -> Result<Vec<Row>> {
         let time = |keys| {
-            let mut nodes = self.start(harness, "sync", keys)?;
+            let mut nodes = self.start(harness, "async", keys)?;
             (0..CORE_NODES).for_each(|_| nodes.kill_last());
             let began = Instant::now();
             (0..CORE_NODES).try_for_each(|_| nodes.start_killed())?;
             nodes.wait_ready()?;
             anyhow::Ok(began.elapsed().as_secs_f64() * 1000.0)
         };
-        Ok(vec![("recovery, ms", time(self.keys)?, "a tenth of the keys", time(self.keys / 10)?)])
+        let ours = time(self.keys)?;
+        let mut rows = vec![("recovery, ms", ours, "a tenth of the keys", time(self.keys / 10)?)];
+        if let Some(server) = self.valkey.find().map(Program::new) {
+            rows.push(("recovery, ms", ours, "Valkey appendonly", self.time_valkey_recovery((&server, harness))?));
+        }
+        Ok(rows)
+    }
+
+    /// Returns the milliseconds in which one killed server starts and loads all keys.
+    fn time_valkey_recovery(&self, programs: (&Program, &Path)) -> Result<f64> {
+        let (processes, folder, address) = redis::serve_appending(TempFolder::new_in(&self.dir())?, programs, 0)?;
+        let driver = RespDriver::connect(&address, 1, VALUE, Promise::Reply)?.with_keys(self.keys);
+        let plan = Plan { arrival: Arrival::Window(WINDOW), count_max: self.keys, duration_ns_max: u64::MAX };
+        resp_generator(driver).run_checked(&plan)?;
+        // During a rewrite, a child process would outlive the kill.
+        await_ready("the rewrite of the file", &mut [], || ensure_no_rewrite(&address))?;
+        drop(processes);
+        let began = Instant::now();
+        let (mut processes, _folder, address) = redis::serve_appending(folder, programs, 0)?;
+        let count = await_ready("the recovery", &mut processes, || call(&address, &["DBSIZE"]))?;
+        let elapsed = began.elapsed();
+        drop(processes);
+        ensure!(count == self.keys.to_string(), "the server has recovered {count} of {} keys", self.keys);
+        Ok(elapsed.as_secs_f64() * 1000.0)
     }
 
     /// Returns the median time, in microseconds, in which each of three threads overwrites and syncs a block.
@@ -137,7 +205,10 @@ impl Trial {
     }
 
     fn start(&self, harness: &Path, mode: &str, keys: u64) -> Result<Nodes> {
-        let flags = format!("--durability {mode} --cpus 1 --memory-max {}MiB", 1024.max(keys / 4000));
+        // Leaders that follow the RESP clients would move during a measurement.
+        let mebibytes = 1024.max(keys / 4000);
+        let flags =
+            format!("--durability {mode} --cpus 1 --memory-max {mebibytes}MiB --set balance.follow_clients=false");
         let options = Options { flags, dir: self.dir(), ..Options::default() };
         let nodes = Nodes::start_with((harness, &self.comparison.daemon(harness)?), options)?;
         nodes.load_keys(keys)?;
@@ -147,4 +218,13 @@ impl Trial {
     fn dir(&self) -> PathBuf {
         self.dir.clone().unwrap_or_else(std::env::temp_dir)
     }
+}
+
+fn resp_generator(driver: RespDriver) -> Generator<OsClock> {
+    Generator::new(Box::new(driver), OsClock::start())
+}
+
+fn ensure_no_rewrite(server: &Address) -> Result<()> {
+    ensure!(call(server, &["INFO", "persistence"])?.contains("aof_rewrite_in_progress:0"), "it is in progress");
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! The native client at the default configuration, beside the floor and Valkey with `WAIT`, and with a follower stopped.
+//! The native client in `memory` mode, beside the floor and Valkey with `WAIT`, and with a follower stopped.
 //!
 //! Each round starts every system anew. Quorate is loaded with all keys first; Valkey writes a thousand keys in turn.
 //! With `--connect` it measures a running cluster instead, and has no baseline.

@@ -1,6 +1,6 @@
 //! One write in flight on one host: shared memory, a member inside the client's process, and a state machine of the application's.
 //!
-//! Such replicas survive the loss of a process, not of the machine. Each round starts every system anew, at the default configuration.
+//! Such replicas survive the loss of a process, not of the machine. Each round starts every system anew, in `memory` mode.
 
 #[path = "../../../net/examples/order_book/book.rs"]
 mod book;

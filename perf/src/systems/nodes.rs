@@ -1,7 +1,8 @@
 //! Daemons on loopback. Usually the first three form the consistent core, and the rest hold data only.
 //!
 //! # Bounds
-//! At most [`NODES_MAX`] nodes. Their files are in memory unless a benchmark measures the disk.
+//! At most [`NODES_MAX`] nodes. Their files are in memory, and they run in `memory` mode like the peers without persistence, unless
+//! a benchmark measures the disk.
 
 mod http;
 pub mod standing;
@@ -124,8 +125,8 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Starts three nodes with an optional database, and waits until they serve. The configuration is the default one, except
-    /// that leaders do not follow clients: they would move between the rounds that are compared.
+    /// Starts three nodes with an optional database, and waits until they serve. In addition to the mode, one default is changed:
+    /// leaders do not follow clients: they would move between the rounds that are compared.
     ///
     /// # Errors
     /// A node cannot be started or exits, or they do not serve in time.
@@ -395,7 +396,8 @@ impl Nodes {
         };
         let data_dir = self.folder.path().join(format!("core-{id}"));
         let mut file = NodeFile::new(CLUSTER, &member(id), &data_dir, (1..=self.shape.nodes).map(member));
-        file.set_some("node", "cpus", self.options.cpus);
+        // A flag overrides the mode.
+        file.set_text("node", "durability", "memory").set_some("node", "cpus", self.options.cpus);
         file.set_some("listen", "shared_memory", (self.options.link == Link::SharedMemory).then_some(true));
         if let Some(address) = self.standalone(id) {
             file.set_text("listen", "standalone", &address);

@@ -102,8 +102,12 @@ fn a_recovery_is_timed() {
 #[test]
 fn durability_modes_are_compared() {
     let Some(_machine) = take_machine() else { return };
-    let mut command = steady("--json durability --keys 2000 --rounds 1 --seconds 0.1");
-    assert_eq!(count_ratios(&mut command, "baseline", "fdatasync + memory"), 1);
+    let mut command = steady("--json durability --keys 2000 --rounds 1 --seconds 0.1 --rate 1000");
+    let lines = json_lines(&run(&mut command));
+    let count = |baseline: &str| {
+        lines.iter().filter(|line| line["baseline"] == baseline && is_positive(&line["ratio"]["median"])).count()
+    };
+    assert_eq!([count("fdatasync + memory"), count("memory")], [1, 6]);
 }
 
 #[test]

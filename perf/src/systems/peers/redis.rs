@@ -1,7 +1,8 @@
 //! Redis: one server, or a primary with two replicas and `WAIT`.
 //!
 //! `WAIT 1` says that one replica has received the write: two copies in memory, as a write quorum of two. It is not a
-//! consensus: a failover may still choose the other replica. Persistence is off, except in [`start_durable`].
+//! consensus: a failover may still choose the other replica. Persistence is off, except in [`start_durable`] and
+//! [`serve_appending`].
 
 use std::path::Path;
 
@@ -40,6 +41,17 @@ pub(crate) fn serve_durable(
 ) -> Result<(Vec<Process>, TempFolder, Address)> {
     let flags = |port| format!("--appendonly yes --appendfsync always --appenddirname aof-{port}");
     serve_in(folder, (program, harness), 2, flags)
+}
+
+/// As [`serve_replicated`], with `appendonly yes` and a sync once a second. Without replicas, a second call with the same `folder`
+/// loads the file of the first.
+pub(crate) fn serve_appending(
+    folder: TempFolder,
+    (program, harness): (&Program, &Path),
+    replicas: u16,
+) -> Result<(Vec<Process>, TempFolder, Address)> {
+    let flags = |port| format!("--appendonly yes --appenddirname aof-{}", if replicas == 0 { 0 } else { port });
+    serve_in(folder, (program, harness), replicas, flags)
 }
 
 /// `flags` returns further ones for the server on a port.
