@@ -49,7 +49,9 @@ stories() {
     build_examples
     cargo test --workspace --test cluster -- --ignored --test-threads 2 --skip read_through:: --skip upgrade:: --skip kafka:: --skip libraries:: \
         --skip storms:: --skip large_values:: --skip defaults:: --skip rolling_restart:: --skip applications:: --skip large_database:: --skip lean:: \
-        --skip within_the_formula
+        --skip within_the_formula --skip order_book::crashes::
+    # QUORATE_ROUNDS sets the number of kills of all nodes.
+    cargo test --workspace --test cluster -- --ignored order_book::crashes::
     # These use the default timeouts, so each needs the machine to itself.
     cargo test --workspace --test cluster -- --ignored --test-threads 1 --nocapture storms:: large_values:: rolling_restart::
     cargo test --release -p quorate-engine -p quorate-engine-suite --features embed,testing --test scenarios -- --ignored --skip extended::

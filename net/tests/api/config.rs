@@ -5,7 +5,7 @@ use std::path::Path;
 
 use quorate::config::KeyId;
 use quorate::config::print::{Origins, to_json, to_toml};
-use quorate::config::{Config, CpuPlan, Flag, FlagTarget, Io, ListenerName, Poll, Settings, Sources};
+use quorate::config::{Config, CpuPlan, Durability, Flag, FlagTarget, Io, ListenerName, Poll, Settings, Sources};
 use quorate_engine::ids::{CpuId, NodeId};
 
 /// A complete configuration file.
@@ -127,8 +127,9 @@ fn a_core_has_one_three_or_five_nodes() {
 }
 
 #[test]
-fn defaults_are_loopback_memory_and_a_majority() {
+fn defaults_are_loopback_async_and_a_majority() {
     let settings = accepted(ALONE);
+    assert_eq!(settings.node().durability, Durability::Async);
     assert_eq!(settings.node().data_dir, Path::new("quorate-1"));
     assert!(ListenerName::ALL.iter().all(|listener| settings.listen().base(*listener).ip().is_loopback()));
     assert_eq!(settings.cluster().write_quorum, 1);
@@ -151,7 +152,7 @@ fn an_unknown_key_names_the_nearest_one() {
     assert_eq!(
         unknown("colour"),
         "node.toml:5:1: unknown key `colour` in [node]; its keys are id, core, cpus, memory_max, log_memory, poll, io, \
-         data_dir, cache, durability, resident_max, save_on_stop, stall_after, stop_grace, zone"
+         data_dir, cache, durability, ring_dir, resident_max, save_on_stop, stall_after, stop_grace, zone"
     );
 }
 
@@ -551,7 +552,8 @@ fn unix_sockets_lie_in_one_directory() {
 
 #[test]
 fn the_default_of_memory_max_leaves_room_for_the_log_and_its_messages() {
-    let mut config = Config::from_text("node.toml", &format!("{ALONE}log_memory = \"512 MiB\"\n"));
+    let mut config =
+        Config::from_text("node.toml", &format!("{ALONE}durability = \"memory\"\nlog_memory = \"512 MiB\"\n"));
     config.default_to_memory_limit(1 << 30);
     assert_eq!(config.build().unwrap().node().memory_bytes_max >> 20, (1024 - 512 - 128 - 64) / 4 * 3);
 }

@@ -8,7 +8,8 @@ use std::time::Instant;
 
 use nix::sys::signal::{Signal, kill};
 use quorate::cli::resp_client::{Asker, Reply};
-use quorate::local_cluster::{LocalCluster, LocalOptions, PortBase, Ports};
+use quorate::local_cluster::{LocalCluster, LocalOptions, PortBase, Ports, Wait};
+use quorate_server::wal::manifest::{self, Manifest};
 use serde_json::Value;
 
 use crate::running::{DEADLINE, Running, json_lines, pid_of, quorate};
@@ -79,6 +80,15 @@ fn dev_starts_three_nodes_and_leaves_nothing_behind() {
     let ended = quorate(&["status", "--connect", &nodes[2].1]);
     assert!(ended.output.contains("serving  "), "{ended:?}");
 
+    let rings = [1, 2, 3].map(|node| {
+        let manifest: Manifest =
+            manifest::load(&folder.join(format!("node-{node}/saved-{node}"))).expect("it has a log");
+        PathBuf::from(manifest.rings.expect("it has rings"))
+    });
+    kill(pid_of(nodes[0].0), Signal::SIGKILL).expect("it runs");
+    dev.wait_for("node 1 exited");
+    assert!(rings.iter().all(|rings| rings.exists()));
+
     // Two signals at once, as from `timeout` or a closed terminal.
     dev.signal(Signal::SIGTERM);
     dev.signal(Signal::SIGHUP);
@@ -87,6 +97,7 @@ fn dev_starts_three_nodes_and_leaves_nothing_behind() {
     assert!(ended.output.ends_with("stopped\n"), "{}", ended.output);
     nodes.iter().for_each(|(pid, _)| assert_gone(*pid));
     assert!(!folder.exists());
+    assert!(!rings.iter().any(|rings| rings.exists()), "{rings:?}");
 }
 
 #[test]
@@ -119,8 +130,13 @@ fn dev_keeps_running_when_all_its_nodes_are_restarted_by_hand() {
         dev.wait_for(&format!("node {number} exited"));
         let config = folder.join(format!("node-{number}.toml")).display().to_string();
         by_hand.push(Running::start(&["start", "--config", &config]));
-        let has_restarted = |object: &Value| object["nodes"][number - 1]["incarnation"].as_u64() > Some(3);
-        status_when_whole(&nodes[number % 3].1, has_restarted);
+        // The others may not have noticed the kill yet, so the new process is asked.
+        let address = &nodes[number - 1].1;
+        let serves = || quorate(&["status", "--connect", address]).code.filter(|code| *code == 0).ok_or(());
+        Wait::up_to(DEADLINE).until(serves).expect("it serves again");
+        let is_kept = |object: &Value| matches!(object["nodes"][number - 1]["incarnation"].as_u64(), Some(1..=3));
+        status_when_whole(address, is_kept);
+        status_when_whole(&nodes[number % 3].1, is_kept);
     }
     dev.signal(Signal::SIGTERM);
     let ended = dev.end();
@@ -170,7 +186,7 @@ fn status_is_one_object_and_its_exit_code_reports_lost_quorums() {
         assert!(!object[field].is_null(), "{field}");
     }
     assert_eq!((&object["cluster"], &object["node"]), (&cluster.name().into(), &1.into()));
-    assert_eq!((&object["durability"], &object["loss_gen"]), (&"memory".into(), &0.into()));
+    assert_eq!((&object["durability"], &object["loss_gen"]), (&"async".into(), &0.into()));
     let nodes = object["nodes"].as_array().expect("an array");
     for (node, ours) in nodes.iter().zip(cluster.nodes()) {
         assert_eq!((&node["id"], &node["address"]), (&ours.id().into(), &ours.resp_address().into()));

@@ -314,7 +314,7 @@ fn the_native_protocol_has_the_same_rules() {
 
 #[test]
 fn users_reach_all_nodes_and_survive_a_restart() {
-    let mut cluster = Cluster::start(&Shape::three().core(&[1, 2, 3]).joiners(1));
+    let mut cluster = Cluster::start(&Shape::three().core(&[1, 2, 3]).joiners(1).suspicion("3 s"));
     create(&cluster, "app", "~* +@read");
     create(&cluster, "gone", "~* +@all");
     cluster.node_mut(4).start_with(&[]);

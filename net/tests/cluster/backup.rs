@@ -106,6 +106,7 @@ fn a_restored_node_does_not_join_a_cluster_that_exists() {
     old.node_mut(1).kill();
     let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(2));
     cluster.node_mut(3).kill();
+    cluster.node(3).lose_log();
     assert_eq!(restore(&cluster, 3, &backup, &[]).0, 0);
     cluster.node_mut(3).start();
     assert_eq!(cluster.node_mut(3).end().code(), Some(1));
@@ -120,6 +121,7 @@ fn a_restored_node_keeps_its_data_until_the_cluster_is_formed_as_it_was_restored
     assert_eq!(verb(&cluster, &["backup", text(&backup)], 1).0, 0);
     cluster.kill_together(&ALL);
     cluster.node(1).lose_disk();
+    [2, 3].into_iter().for_each(|node| cluster.node(node).lose_log());
     for node in ALL {
         assert_eq!(restore(&cluster, node, &backup, &flags[1..]).0, 0);
     }

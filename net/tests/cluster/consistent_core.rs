@@ -46,7 +46,8 @@ fn requests_need_no_core_but_a_failover_does() {
 #[test]
 fn slow_disks_are_reported_and_do_not_prevent_a_failover() {
     let Some(mut compiler) = crate::needs::program("cc") else { return };
-    let mut cluster = Cluster::launch(&Shape::leader_and_followers().small_log().suspicion("1 s"), &[false; 3]);
+    let mut cluster =
+        Cluster::launch(&Shape::leader_and_followers().in_memory().small_log().suspicion("1 s"), &[false; 3]);
     let [source, library, switch] = ["slow_sync.c", "slow_sync.so", "slow"].map(|name| cluster.folder().join(name));
     fs::write(&source, include_str!("consistent_core/slow_sync.c")).unwrap();
     assert!(compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).status().unwrap().success());

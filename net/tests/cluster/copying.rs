@@ -160,7 +160,7 @@ fn a_cluster_that_evicts_fails_the_copy() {
 #[test]
 fn a_cluster_that_loses_its_data_does_not_empty_the_target() {
     // With one partition, the first loss that is accepted covers every slot.
-    let (mut source, target) = (Cluster::start(&Shape::one().partitions(1)), Cluster::start(&Shape::one()));
+    let (mut source, target) = (Cluster::start(&Shape::one().in_memory().partitions(1)), Cluster::start(&Shape::one()));
     send(&source.resp(1), &["SET kept 1"]);
     let copying = Copying::start(&source.resp(1), &target.resp(1), &["--follow"]);
     source.kill_together(&[1]);

@@ -1,4 +1,4 @@
-//! `node.durability`: what survives when every node is killed.
+//! `sync` mode: what survives when every node is killed. The default mode is in [`crate::crashes`].
 
 use std::fs;
 use std::ops::Range;
@@ -14,10 +14,10 @@ const ALL: [u16; 3] = [1, 2, 3];
 
 /// After a crash in `sync` mode a node resumes only once the suspicion timeout has passed, so some tests shorten it.
 fn with(mode: &str, shape: Shape) -> Shape {
-    shape.set_text("node", "durability", mode)
+    shape.durability(mode)
 }
 
-fn kill_and_start(cluster: &mut Cluster, nodes: &[u16]) {
+pub(crate) fn kill_and_start(cluster: &mut Cluster, nodes: &[u16]) {
     cluster.kill_together(nodes);
     start(cluster, nodes);
 }
@@ -63,38 +63,18 @@ fn sync_keeps_every_kind_of_state_and_a_split_and_the_incarnations() {
 }
 
 #[test]
-fn async_needs_the_loss_accepted_and_then_continues_from_the_disks() {
-    let mut cluster = Cluster::start(&with("async", Shape::three().core(&ALL).partitions(2)));
-    let (written, before) = (write_everything(&cluster), incarnation(&cluster, 1));
-    // A clean stop needs no operator, and makes sure that the disks have it.
-    terminate(&mut cluster, &ALL);
-    start(&mut cluster, &ALL);
-    ALL.into_iter().for_each(|node| _ = ask(&cluster, node, "DBSIZE"));
-    assert_eq!(incarnation(&cluster, 1), before);
-    kill_and_start(&mut cluster, &ALL);
-    ALL.into_iter().for_each(|node| assert!(incarnation(&cluster, node) > before));
-    until("the loss is reported", || {
-        let reply = cluster.connect(1).ask(&["GET", "short"]);
-        matches!(reply, Reply::Error(text) if text.starts_with("UNAVAILABLE missing")).then_some(())
-    });
-    until("it is accepted", || (verb(&cluster, &["core", "accept-loss", "--all"], 1).0 == 0).then_some(()));
-    ask(&cluster, 1, "DBSIZE");
-    assert_everything(&cluster, &written);
-}
-
-#[test]
 fn the_mode_and_the_number_of_cpus_may_change_between_starts() {
-    let mut cluster = Cluster::start(&Shape::one().partitions(5).cpus(&[2]).suspicion("2 s"));
+    let mut cluster = Cluster::start(&Shape::one().in_memory().partitions(5).cpus(&[2]).suspicion("2 s"));
     let written = write_everything(&cluster);
     terminate(&mut cluster, &[1]);
-    for (mode, cpus) in [("sync", "2"), ("sync", "1"), ("memory", "2")] {
+    for (mode, cpus) in [("sync", "2"), ("async", "2"), ("sync", "1"), ("memory", "2")] {
         cluster.node_mut(1).start_with(&["--durability", mode, "--cpus", cpus]);
         ask(&cluster, 1, "INCR starts");
-        if mode == "sync" {
+        if mode != "memory" {
             cluster.node_mut(1).kill();
         }
     }
-    assert_eq!(ask(&cluster, 1, "GET starts"), Reply::bulk("3"));
+    assert_eq!(ask(&cluster, 1, "GET starts"), Reply::bulk("4"));
     assert_everything(&cluster, &written);
 }
 

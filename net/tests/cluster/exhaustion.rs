@@ -11,7 +11,8 @@ use super::admin::{get, wait_until_ready};
 use super::daemons::{Cluster, Shape, until};
 use super::resp::Reply;
 
-/// A file size limit fails writes as a full disk does, those to the log included, and needs no privileges.
+/// A file size limit fails writes as a full disk does, those to the log included, and needs no privileges. Unlike a full disk it also
+/// fails overwrites, so a tiny one ends a node that has a write-ahead log.
 pub(crate) fn limit_file_size(cluster: &Cluster, id: u16, bytes: Option<u64>) {
     let maximum = getrlimit(Resource::Fsize).maximum;
     let limit = Rlimit { current: bytes.or(maximum), maximum };
@@ -29,7 +30,7 @@ fn set_in_core(cluster: &Cluster, id: u16, key: &str) {
 
 #[test]
 fn a_single_node_with_a_full_disk_refuses_core_writes_and_serves_data() {
-    let cluster = Cluster::start(&Shape::one().set_text("limits", "request_timeout", "500 ms"));
+    let cluster = Cluster::start(&Shape::one().in_memory().set_text("limits", "request_timeout", "500 ms"));
     let mut client = cluster.connect(1);
     assert_eq!(client.ask(&["INCR", "n"]), Reply::Int(1));
     set_in_core(&cluster, 1, "before");
@@ -51,7 +52,7 @@ fn a_single_node_with_a_full_disk_refuses_core_writes_and_serves_data() {
 /// Each write needs the vote of the node that was suspended before.
 #[test]
 fn each_core_node_votes_again_after_its_disk_was_full() {
-    let cluster = Cluster::start(&Shape::three().partitions(3));
+    let cluster = Cluster::start(&Shape::three().in_memory().partitions(3));
     for id in 1..=3 {
         limit_file_size(&cluster, id, Some(512));
         set_in_core(&cluster, id, "key");

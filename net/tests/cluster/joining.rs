@@ -325,7 +325,7 @@ fn a_core_node_is_replaced_at_a_new_address() {
 
 #[test]
 fn a_restarted_voter_does_not_count_the_replicas_that_it_has_lost() {
-    let mut cluster = Cluster::start(&Shape::three().partitions(8).suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::three().in_memory().partitions(8).suspicion("1 s"));
     for node in [1, 2, 3] {
         wait_for(&cluster, node, &[1, 2, 3], 1);
         let core = |cluster: &Cluster| -> Option<Value> {

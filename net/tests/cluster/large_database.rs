@@ -115,6 +115,7 @@ fn five_million_keys_fail_over_move_and_are_backed_up_without_a_further_takeover
         cluster.node_mut(killed).kill();
         until("another node leads", || group_at(&cluster, entry).filter(|it| ![0, killed].contains(&it.leader)));
         println!("failover: {:.1?}", began.elapsed());
+        cluster.node(killed).lose_log();
         cluster.node_mut(killed).start();
         wait_for_members(&cluster, entry, &[1, 2, 3]);
         println!("copy to the restarted node: {:.1?}", began.elapsed());

@@ -97,7 +97,7 @@ fn succeed(cluster: &Cluster, arguments: &[&str]) {
 
 fn copy_in_every_way(shape: Shape, large: Large) {
     let shape = shape.core(&[1, 2, 3]).joiners(1).set("balance", "auto", false);
-    let mut cluster = Cluster::start(&shape.set_text("node", "durability", "async"));
+    let mut cluster = Cluster::start(&shape);
     large.fill(&cluster);
     large.during(&mut cluster, "overflowing the log", |cluster| {
         let (mut resp, filler, last) = (cluster.connect(1), "x".repeat(50_000), cluster.status(1).groups[0].last);

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 use crate::daemons::{Cluster, Shape, until};
@@ -11,18 +11,18 @@ use crate::stopping::{ask, ask_with};
 
 const SCRIPT: [&str; 4] = ["EVAL", "return redis.call('SET', KEYS[1], 'script')", "1", "key"];
 
-struct LeanMember {
+/// A running build of the member example. Dropping it kills it.
+pub(crate) struct Member {
     process: Child,
     log: PathBuf,
 }
 
-impl LeanMember {
-    fn start(cluster: &Cluster, node: u16) -> Self {
-        let log = cluster.folder().join("lean.log");
+impl Member {
+    pub(crate) fn start(program: &Path, cluster: &Cluster, node: u16, flags: &[&str]) -> Self {
+        let log = cluster.folder().join("member.log");
         let output = File::create(&log).expect("a file of our own");
-        let mut command =
-            Command::new(std::env::var_os("QUORATE_LEAN_MEMBER").expect("QUORATE_LEAN_MEMBER names the build"));
-        command.arg(config_path(cluster, node)).arg("--create").stdin(Stdio::piped());
+        let mut command = Command::new(program);
+        command.arg(config_path(cluster, node)).args(flags).stdin(Stdio::piped());
         command.stdout(output.try_clone().expect("it is open")).stderr(output);
         Self { process: command.spawn().expect("it was built"), log }
     }
@@ -32,7 +32,7 @@ impl LeanMember {
     }
 
     /// Types one word at a time until the member prints `text`.
-    fn count_until(&mut self, text: &str) {
+    pub(crate) fn count_until(&mut self, text: &str) {
         let mut typed = 0;
         until(text, || {
             let output = self.output();
@@ -54,13 +54,18 @@ impl LeanMember {
     }
 }
 
-impl Drop for LeanMember {
+impl Drop for Member {
     fn drop(&mut self) {
         let _ = self.process.kill().and_then(|()| self.process.wait());
         if std::thread::panicking() {
-            eprintln!("output of the lean member:\n{}", self.output());
+            eprintln!("output of the member:\n{}", self.output());
         }
     }
+}
+
+fn start_lean(cluster: &Cluster, node: u16) -> Member {
+    let program = std::env::var_os("QUORATE_LEAN_MEMBER").expect("QUORATE_LEAN_MEMBER names the build");
+    Member::start(Path::new(&program), cluster, node, &["--create"])
 }
 
 fn config_path(cluster: &Cluster, node: u16) -> PathBuf {
@@ -73,10 +78,10 @@ fn database_url(cluster: &Cluster) -> String {
 }
 
 /// Starts three nodes, of which node 1 leads.
-fn start_mixed(lean: u16) -> (Cluster, LeanMember) {
+fn start_mixed(lean: u16) -> (Cluster, Member) {
     let shape = Shape::leader_and_followers().set("balance", "leaders", r#"["1"]"#);
     let cluster = Cluster::launch(&shape, &[1, 2, 3].map(|node| node != lean));
-    let mut member = LeanMember::start(&cluster, lean);
+    let mut member = start_lean(&cluster, lean);
     member.count_until("held by a quorum");
     until_ok(&cluster, 1, &["SET", "key", "plain"]);
     cluster.wait_for_member(1, 2);
@@ -130,7 +135,7 @@ fn a_lean_member_does_not_start_with_a_postgres_sink() {
     let mut config = File::options().append(true).open(config_path(&cluster, 1)).unwrap();
     writeln!(config, "\n[sink]\ndatabase = '{}'", database_url(&cluster)).unwrap();
 
-    let mut member = LeanMember::start(&cluster, 1);
+    let mut member = start_lean(&cluster, 1);
     assert!(!member.stop().success());
     assert!(member.output().contains("this program was built without PostgreSQL"));
     assert!(!member.output().contains("hunter2"));
@@ -147,7 +152,7 @@ fn daemons_with_a_postgres_sink_reject_a_lean_member() {
         cluster.node_mut(node).environment.push(("QUORATE_SINK__DATABASE", url.clone()));
         cluster.node_mut(node).start();
     }
-    let mut member = LeanMember::start(&cluster, 1);
+    let mut member = start_lean(&cluster, 1);
     member.count_until(CAUSE);
     assert!(!member.output().contains("held by a quorum"));
     until("a daemon logs the cause", || [2, 3].into_iter().find(|node| cluster.node(*node).log().contains(CAUSE)));

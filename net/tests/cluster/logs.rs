@@ -14,7 +14,13 @@ use crate::operator::{wait_for_log, wait_for_reply};
 use crate::resp::Reply;
 
 /// What a node rightly warns of when other tests slow down its disk, take its processor, or stall its peers while it starts.
-const CAUSED_BY_LOAD: [&str; 3] = ["core store", "a data thread stalled", "has confirmed a wall time"];
+const CAUSED_BY_LOAD: [&str; 4] =
+    ["core store", "the write-ahead log lags", "a data thread stalled", "has confirmed a wall time"];
+
+/// Names `node.ring_dir`, because in a container a node rightly warns of the default.
+fn healthy() -> Shape {
+    Shape::three().small_log().set_text("node", "ring_dir", "/dev/shm")
+}
 
 /// Returns a node's other warnings and errors.
 fn warnings(cluster: &Cluster, node: u16) -> Vec<String> {
@@ -26,10 +32,11 @@ fn warnings(cluster: &Cluster, node: u16) -> Vec<String> {
 
 #[test]
 fn a_healthy_start_logs_no_warning_and_an_empty_restart_one() {
-    let mut cluster = Cluster::start(&Shape::three().small_log().cpus(&[2; 3]).partitions(12));
+    let mut cluster = Cluster::start(&healthy().cpus(&[2; 3]).partitions(12));
     assert_eq!([1, 2, 3].map(|node| warnings(&cluster, node)).concat(), [""; 0]);
     for restart_count in 1..=2 {
         cluster.node_mut(3).kill();
+        cluster.node(3).lose_log();
         cluster.node_mut(3).start();
         until("node 3 votes in every group", || {
             let groups = cluster.try_status(3)?.groups;
@@ -47,7 +54,7 @@ fn a_healthy_start_logs_no_warning_and_an_empty_restart_one() {
 
 #[test]
 fn a_healthy_join_logs_no_warning() {
-    let mut cluster = Cluster::start(&Shape::three().small_log().joiners(1));
+    let mut cluster = Cluster::start(&healthy().joiners(1));
     cluster.node_mut(4).start_with(&[]);
     wait_until_ready(&cluster, 4);
     (1..=3).for_each(|node| wait_for_log(&cluster, 4, &format!("connected to node cpu=0 node={node}")));
@@ -56,7 +63,7 @@ fn a_healthy_join_logs_no_warning() {
 
 #[test]
 fn a_node_that_stays_unregistered_is_warned_about() {
-    let mut cluster = Cluster::start(&Shape::three().small_log().core(&[1]).suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::three().in_memory().small_log().core(&[1]).suspicion("1 s"));
     cluster.kill_together(&[1, 3]);
     cluster.node_mut(3).start();
     until("node 2 warns", || {

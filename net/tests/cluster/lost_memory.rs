@@ -1,5 +1,5 @@
-//! A crashed node restarts empty, as a new incarnation, and votes again once it has copied the data. No node serves an
-//! empty store in place of a lost one.
+//! In `memory` mode a crashed node restarts empty, as a new incarnation, and votes again once it has copied the data. No node
+//! serves an empty store in place of a lost one.
 
 use super::daemons::{Cluster, Shape, until};
 use super::load::Load;
@@ -9,7 +9,7 @@ use super::resp::{Reply, Resp};
 
 /// Requests to a group without a leader wait for the request timeout, so it is short.
 fn short_timeout() -> Shape {
-    Shape::leader_and_followers().set_text("limits", "request_timeout", "300 ms")
+    Shape::leader_and_followers().in_memory().set_text("limits", "request_timeout", "300 ms")
 }
 
 /// Retries, because a busy machine may exceed the short timeout.
@@ -36,7 +36,7 @@ fn accept_loss(resp: &mut Resp, groups: &str) {
 /// The leader survives, so no operator is needed.
 #[test]
 fn restarting_both_followers_loses_nothing() {
-    let mut cluster = Cluster::start(&Shape::leader_and_followers());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().in_memory());
     let load = Load::start(cluster.client(1), 100);
     load.advance(3_000);
     let written = load.stop();
@@ -94,7 +94,7 @@ fn after_a_restart_of_the_leader_and_a_follower_the_loss_must_be_accepted() {
 
 #[test]
 fn repeated_restarts_of_a_follower_under_load_cause_no_error() {
-    let mut cluster = Cluster::start(&Shape::leader_and_followers());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().in_memory());
     let load = Load::start(cluster.client(1), 100);
     for _ in 0..2 {
         load.advance(2_000);

@@ -18,6 +18,7 @@ mod collections;
 mod common_commands;
 mod consistent_core;
 mod copying;
+mod crashes;
 #[path = "../support/daemons.rs"]
 mod daemons;
 mod database;

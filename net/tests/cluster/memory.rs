@@ -11,8 +11,10 @@ use crate::resp::{Reply, Resp, push_request};
 const MIB: u64 = 1 << 20;
 const RESIDENT_MAX: u64 = 256 * MIB;
 const LOG: u64 = 16 * MIB;
+/// The ring and the two batches of the write-ahead log.
+const WAL: u64 = LOG / 4 + 2 * LOG;
 /// The default that follows from those.
-const MEMORY_MAX: u64 = (RESIDENT_MAX - LOG / 4 * 5 - 64 * MIB) / 4 * 3;
+const MEMORY_MAX: u64 = (RESIDENT_MAX - LOG / 4 * 5 - WAL - 64 * MIB) / 4 * 3;
 
 #[test]
 fn a_full_follower_stops_writes_and_says_so() {
@@ -134,7 +136,7 @@ fn abandoned_transactions_count_as_buffers() {
 fn a_nearly_full_node_restarts_without_an_error_or_an_eviction() {
     /// With values of 10 kB, 85% of the default `memory_max`.
     const KEY_COUNT: i64 = 10_000;
-    let shape = Shape::leader_and_followers().patient().set_text("node", "log_memory", "32 MiB");
+    let shape = Shape::leader_and_followers().in_memory().patient().set_text("node", "log_memory", "32 MiB");
     let shape = shape.set_text("node", "resident_max", &format!("{RESIDENT_MAX} B")).set("eviction", "keys", "['*']");
     let (mut cluster, value) = (Cluster::start(&shape), "x".repeat(10_000));
     let mut client = cluster.connect(1);

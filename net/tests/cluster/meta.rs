@@ -112,7 +112,7 @@ fn the_epoch_grows_at_a_failover() {
 
 #[test]
 fn the_loss_generation_grows_when_a_loss_is_accepted() {
-    let mut cluster = Cluster::start(&Shape::leader_and_followers().small_log().suspicion("2 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().in_memory().small_log().suspicion("2 s"));
     let before = position_of(&mut connect_with_meta(&cluster.resp(3)), &["SET", "k", "v"]);
     assert_eq!(before.loss_gen, 0);
     cluster.assert_equal(&[1, 2, 3]);

@@ -87,9 +87,7 @@ fn info_counts_each_error_reply_once() {
 
 #[test]
 fn the_replication_checks_of_a_redisson_lock_pass() {
-    let cluster = Cluster::start(
-        &Shape::leader_and_followers().suspicion("2 s").set_text("node", "durability", "async").standalone(),
-    );
+    let cluster = Cluster::start(&Shape::leader_and_followers().suspicion("2 s").standalone());
     let client = &mut standalone(&cluster, 2);
     assert!(client.ask(&["WAITAOF", "0", "0", "0"]).error().starts_with("ERR unknown command 'WAITAOF'"));
     assert!(!run(client, "INFO all").contains("aof_enabled:1"));

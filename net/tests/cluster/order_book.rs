@@ -4,6 +4,7 @@ mod archiver;
 #[path = "../../examples/order_book/book.rs"]
 mod book;
 mod consumer;
+mod crashes;
 mod fills;
 mod large;
 pub(crate) mod replay;
@@ -216,9 +217,7 @@ fn the_book_survives_a_split_and_a_drain_over_shared_memory_and_a_restore() {
     assert!(quorate().args(["backup", "verify", text(&backup)]).output().unwrap().status.success());
     for node in nodes {
         cluster.node_mut(node).kill();
-        if ALL.contains(&node) {
-            cluster.node(node).lose_disk();
-        }
+        cluster.node(node).lose_disk();
         let config = cluster.folder().join(format!("node-{node}.toml"));
         let arguments = ["restore", text(&backup), "--config", text(&config), "--cluster-id", "restored"];
         let restored = Command::new(program()).args(arguments).output().unwrap();

@@ -4,7 +4,7 @@
 use nix::sys::signal::Signal;
 
 use super::admin::{scrape, wait_until_ready};
-use super::daemons::{Cluster, Shape, until};
+use super::daemons::{Cluster, MODES, Shape, until};
 use super::operator::{assert_exits, retry_cli, wait_for_log, wait_for_reply};
 use super::resp::Reply;
 
@@ -125,15 +125,17 @@ fn a_node_does_not_repeat_a_blocking_pop_that_panics() {
 
 #[test]
 fn an_entry_that_panics_everywhere_stops_only_its_group_until_the_fix() {
-    let mut cluster = poisoned(&three(), &ALL);
-    assert!(cluster.connect(1).ask(&["SET", "panic:apply{b}", "v"]).is_error("UNKNOWN"));
-    let has_given_up = |node: &u16| cluster.status(*node).groups[0].state.contains("keeps panicking");
-    until("two replicas give up", || (ALL.into_iter().filter(has_given_up).count() == 2).then_some(()));
-    ALL.into_iter().for_each(|node| assert_serves(&cluster, node, "{a}"));
-    deploy_fix(&mut cluster, &ALL);
-    TAGS.into_iter().for_each(|tag| assert_serves(&cluster, 2, tag));
-    assert_eq!(cluster.connect(2).ask(&["GET", "panic:apply{b}"]), Reply::bulk("v"));
-    assert_eq!(cluster.loss_gen_of_a_reply(2), 0);
+    for mode in MODES {
+        let mut cluster = poisoned(&three().durability(mode), &ALL);
+        assert!(cluster.connect(1).ask(&["SET", "panic:apply{b}", "v"]).is_error("UNKNOWN"));
+        let has_given_up = |node: &u16| cluster.status(*node).groups[0].state.contains("keeps panicking");
+        until("two replicas give up", || (ALL.into_iter().filter(has_given_up).count() == 2).then_some(()));
+        ALL.into_iter().for_each(|node| assert_serves(&cluster, node, "{a}"));
+        deploy_fix(&mut cluster, &ALL);
+        TAGS.into_iter().for_each(|tag| assert_serves(&cluster, 2, tag));
+        assert_eq!(cluster.connect(2).ask(&["GET", "panic:apply{b}"]), Reply::bulk("v"));
+        assert_eq!(cluster.loss_gen_of_a_reply(2), 0);
+    }
 }
 
 #[test]
@@ -166,8 +168,8 @@ fn the_write_ahead_log_of_a_single_node_outlives_an_entry_that_panics() {
 
 #[test]
 fn nodes_that_a_request_ends_in_turn_save_their_data_and_need_no_operator() {
-    for mode in ["memory", "async"] {
-        let mut cluster = poisoned(&three().cpus(&[1, 2, 1]).set_text("node", "durability", mode), &ALL);
+    for mode in MODES {
+        let mut cluster = poisoned(&three().cpus(&[1, 2, 1]).durability(mode), &ALL);
         ALL.into_iter().for_each(|node| crash(&mut cluster, node, &["GET", "panic:shard"]));
         ALL.into_iter().for_each(|node| cluster.node_mut(node).start());
         ALL.into_iter().for_each(|node| wait_until_ready(&cluster, node));
@@ -178,7 +180,7 @@ fn nodes_that_a_request_ends_in_turn_save_their_data_and_need_no_operator() {
 
 #[test]
 fn a_panic_in_the_version_vectors_saves_the_groups_without_claiming_to_have_all() {
-    let mut cluster = poisoned(&one(), &[1]);
+    let mut cluster = poisoned(&one().in_memory(), &[1]);
     crash(&mut cluster, 1, &["VV.DELTA", "panic:versions", "1"]);
     cluster.node_mut(1).start();
     wait_for_log(&cluster, 1, "quorate core accept-loss --all");

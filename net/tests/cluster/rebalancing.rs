@@ -142,8 +142,8 @@ fn coherent_and_quorum_requests_see_no_error_while_the_leader_moves() {
 fn a_restarted_node_gets_its_share_of_the_leaders_back() {
     let mut cluster = Cluster::start(&three_and(0));
     cluster.node_mut(3).kill();
+    until("it leads nothing", || cluster.try_status(1)?.groups.iter().all(|group| group.leader != 3).then_some(()));
     cluster.node_mut(3).start();
-    // The time in which it leads nothing can pass between two polls, but the decisions stay.
     until("a move", || cli(&cluster, 1, "partition explain").1.contains("rebalance cause=placement").then_some(()));
     until("a move to node 3", || rows(&cluster, "EXPLAIN").iter().any(|it| it["leader_to"] == 3).then_some(()));
     wait_until_even(&cluster, 3);

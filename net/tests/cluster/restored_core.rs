@@ -8,8 +8,13 @@ use super::resp::Reply;
 /// Five nodes that all hold the one group, three of them the core.
 fn five() -> Shape {
     // The tests follow the leader, the members and the split of group 0, so it must hold every key.
-    let five =
-        Shape::three().partitions(1).cpus(&[1; 5]).io(&["auto"; 5]).set("cluster", "replicas", 5).core(&[1, 2, 3]);
+    let five = Shape::three()
+        .in_memory()
+        .partitions(1)
+        .cpus(&[1; 5])
+        .io(&["auto"; 5])
+        .set("cluster", "replicas", 5)
+        .core(&[1, 2, 3]);
     five.suspicion("1 s").set_text("limits", "request_timeout", "1 s")
 }
 

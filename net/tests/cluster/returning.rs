@@ -71,7 +71,9 @@ fn a_staged_write_ages_during_a_stop() {
 
 #[test]
 fn keys_expire_after_a_crash() {
-    assert_keys_age("sync", |cluster| cluster.kill_together(&ALL), |cluster| start(cluster, &ALL));
+    for mode in ["async", "sync"] {
+        assert_keys_age(mode, |cluster| cluster.kill_together(&ALL), |cluster| start(cluster, &ALL));
+    }
 }
 
 #[test]

@@ -82,7 +82,7 @@ fn three_rolling_restarts_keep_100_000_keys_with_default_timeouts() {
 
 #[test]
 fn a_restarted_node_is_not_ready_while_only_its_earlier_incarnation_is_a_member() {
-    let mut cluster = Cluster::start(&Shape::leader_and_followers().set("node", "save_on_stop", false));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().in_memory().set("node", "save_on_stop", false));
     terminate(&mut cluster, &[3]);
     // The leader cannot send it anything.
     cluster.node(1).pause();

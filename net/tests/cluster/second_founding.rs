@@ -11,8 +11,9 @@ use crate::stopping::{ask, assert_all_but_the_lease, incarnation, saved, start, 
 const CONFLICT: &str = "has founded another cluster of this name";
 
 /// Returns a cluster with three replicas that has grown from node 1.
-fn grown() -> Cluster {
-    let mut cluster = Cluster::start(&Shape::one().small_log().core(&[1]).joiners(2).partitions(4).suspicion("2 s"));
+fn grown(mode: &str) -> Cluster {
+    let mut cluster =
+        Cluster::start(&Shape::one().durability(mode).small_log().core(&[1]).joiners(2).partitions(4).suspicion("2 s"));
     start(&mut cluster, &[2, 3]);
     until("N is 3", || (!matches!(ask(&cluster, 1, "QUORUM CONFIG N 3 R 2 W 2"), Reply::Error(_))).then_some(()));
     until("they are members", || {
@@ -44,7 +45,18 @@ fn salvage(cluster: &Cluster, nodes: &[u16]) -> Option<String> {
 
 #[test]
 fn a_wiped_first_node_stops_and_the_two_other_replicas_recover_everything() {
-    let mut cluster = grown();
+    wipe_and_salvage("async", "it is in use by another process");
+}
+
+#[test]
+fn data_that_was_saved_at_a_stop_is_salvaged_too() {
+    wipe_and_salvage("memory", "stop the node with SIGTERM");
+}
+
+/// `while_running` is the error for the directory of a node that still runs.
+#[expect(clippy::unwrap_used, reason = "the body of two tests")]
+fn wipe_and_salvage(mode: &str, while_running: &str) {
+    let mut cluster = grown(mode);
     let (token, id) = write_everything(&cluster);
     retry_cli(&cluster, 1, "partition split 1 --wait");
     // Node 3 lacks the last writes.
@@ -59,7 +71,7 @@ fn a_wiped_first_node_stops_and_the_two_other_replicas_recover_everything() {
     assert_halts(&mut cluster);
     wait_for_conflict(&cluster, 2);
 
-    assert!(salvage(&cluster, &[2, 3]).unwrap().contains("stop the node with SIGTERM"));
+    assert!(salvage(&cluster, &[2, 3]).unwrap().contains(while_running));
     terminate(&mut cluster, &[2]);
     start(&mut cluster, &[1]);
     assert_halts(&mut cluster);
@@ -83,7 +95,7 @@ fn a_wiped_first_node_stops_and_the_two_other_replicas_recover_everything() {
 
 #[test]
 fn members_that_start_later_keep_their_data_and_resume_when_the_disk_is_back() {
-    let mut cluster = grown();
+    let mut cluster = grown("async");
     ask(&cluster, 1, "SET a first");
     terminate(&mut cluster, &[1, 2, 3]);
     cluster.node(1).shelve_disk();
@@ -101,7 +113,7 @@ fn members_that_start_later_keep_their_data_and_resume_when_the_disk_is_back() {
 
 #[test]
 fn a_wiped_first_node_stops_even_if_it_has_restarted_before_a_member_reaches_it() {
-    let mut cluster = grown();
+    let mut cluster = grown("async");
     terminate(&mut cluster, &[1, 2, 3]);
     cluster.node(1).lose_disk();
     start(&mut cluster, &[1]);

@@ -37,6 +37,7 @@ fn a_killed_node_is_a_closed_connection_and_returns_with_or_without_shared_memor
         load.advance(300);
         cluster.node_mut(3).start_with(flags);
         until("it follows again", || (cluster.try_status(3)?.groups.first()?.keys > 0).then_some(()));
+        cluster.wait_for_member(1, 3);
         assert_eq!(mappings(&cluster, 3) > 0, has_rings);
     }
     let written = load.stop();

@@ -107,6 +107,7 @@ fn is_caught_up(cluster: &Cluster) -> bool {
 /// Kills all nodes, and restarts them empty.
 fn lose_everything(cluster: &mut Cluster, nodes: &[u16]) {
     cluster.kill_together(nodes);
+    nodes.iter().for_each(|node| cluster.node(*node).lose_log());
     start(cluster, nodes);
     nodes.iter().for_each(|node| _ = until("it listens", || cluster.try_status(*node)));
     accept_loss(cluster);

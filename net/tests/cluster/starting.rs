@@ -60,7 +60,7 @@ fn peer_names_are_resolved_at_run_time() {
 
 #[test]
 fn settings_fixed_at_creation_cannot_change() {
-    let mut cluster = Cluster::start(&Shape::one().partitions(4));
+    let mut cluster = Cluster::start(&Shape::one().in_memory().partitions(4));
     cluster.node_mut(1).kill();
     let path = cluster.folder().join("node-1.toml");
     let config = fs::read_to_string(&path).expect("a file of our own");

@@ -9,7 +9,7 @@ use super::resp::Reply;
 
 #[test]
 fn status_shows_the_mode_of_each_node_and_the_weakest_for_the_cluster() {
-    let mut cluster = Cluster::launch(&Shape::three().small_log(), &[false, true, false]);
+    let mut cluster = Cluster::launch(&Shape::three().in_memory().small_log(), &[false, true, false]);
     cluster.node_mut(1).start_with(&["--create", "--durability", "sync"]);
     cluster.node_mut(3).start_with(&["--create", "--durability", "async"]);
     let status = |arguments: &[&str]| {

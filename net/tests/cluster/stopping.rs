@@ -9,7 +9,7 @@ use flate2::read::GzDecoder;
 use nix::sys::signal::Signal;
 
 use crate::admin::try_get;
-use crate::daemons::{Cluster, Shape, until};
+use crate::daemons::{Cluster, MODES, Shape, until};
 use crate::leases::{field, granted, text};
 use crate::load::Load;
 use crate::membership::verb;
@@ -94,51 +94,59 @@ pub(crate) fn assert_all_but_the_lease(cluster: &Cluster, id: &str) {
 
 #[test]
 fn every_kind_of_state_survives_however_the_nodes_are_stopped() {
-    let mut cluster = Cluster::start(&Shape::three().core(&[1, 2, 3]).partitions(4).cpus(&[1, 2, 2]));
-    let (written, before) = (write_everything(&cluster), incarnation(&cluster, 1));
-    retry_cli(&cluster, 1, "partition split 1 --wait");
-    for order in [&[&[1, 2, 3][..]][..], &[&[1], &[2], &[3]], &[]] {
-        ask(&cluster, 2, "DBSIZE");
-        order.iter().for_each(|nodes| terminate(&mut cluster, nodes));
-        if order.is_empty() {
-            let (code, output) = verb(&cluster, &["stop", "--cluster"], 2);
-            assert_eq!((code, output.lines().count()), (0, 3), "{output}");
-            (1..=3).for_each(|node| assert!(saved(&cluster, node).join("manifest").exists()));
-            terminate(&mut cluster, &[1, 2, 3]);
+    for mode in MODES {
+        let mut cluster =
+            Cluster::start(&Shape::three().durability(mode).core(&[1, 2, 3]).partitions(4).cpus(&[1, 2, 2]));
+        let (written, before) = (write_everything(&cluster), incarnation(&cluster, 1));
+        retry_cli(&cluster, 1, "partition split 1 --wait");
+        for order in [&[&[1, 2, 3][..]][..], &[&[1], &[2], &[3]], &[]] {
+            ask(&cluster, 2, "DBSIZE");
+            order.iter().for_each(|nodes| terminate(&mut cluster, nodes));
+            if order.is_empty() {
+                let (code, output) = verb(&cluster, &["stop", "--cluster"], 2);
+                assert_eq!((code, output.lines().count()), (0, 3), "{output}");
+                (1..=3).for_each(|node| assert!(saved(&cluster, node).join("manifest").exists()));
+                terminate(&mut cluster, &[1, 2, 3]);
+            }
+            start(&mut cluster, &[3, 1, 2]);
+            (1..=3).for_each(|node| _ = ask(&cluster, node, "DBSIZE"));
         }
-        start(&mut cluster, &[3, 1, 2]);
-        (1..=3).for_each(|node| _ = ask(&cluster, node, "DBSIZE"));
+        assert_everything(&cluster, &written);
+        assert_eq!((incarnation(&cluster, 1), cluster.loss_gen_of_a_reply(1)), (before, 0));
+        cluster.assert_equal(&[1, 2, 3]);
     }
-    assert_everything(&cluster, &written);
-    assert_eq!((incarnation(&cluster, 1), cluster.loss_gen_of_a_reply(1)), (before, 0));
-    cluster.assert_equal(&[1, 2, 3]);
 }
 
 #[test]
 fn no_acknowledged_write_is_lost_when_all_nodes_stop_under_load() {
-    let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(8));
-    for _ in 0..2 {
-        let load = Load::start(cluster.client(2), 100);
-        load.advance(500);
-        terminate(&mut cluster, &[1, 2, 3]);
-        start(&mut cluster, &[1, 2, 3]);
-        (1..=3).for_each(|node| _ = ask(&cluster, node, "DBSIZE"));
-        load.stop().assert_held(&cluster, 3);
-        // The next load counts from 1 again.
-        assert_eq!(ask(&cluster, 1, "FLUSHALL"), Reply::ok());
+    for mode in MODES {
+        let mut cluster = Cluster::start(&Shape::three().durability(mode).core(&[1]).partitions(8));
+        for _ in 0..2 {
+            let load = Load::start(cluster.client(2), 100);
+            load.advance(500);
+            terminate(&mut cluster, &[1, 2, 3]);
+            start(&mut cluster, &[1, 2, 3]);
+            (1..=3).for_each(|node| _ = ask(&cluster, node, "DBSIZE"));
+            load.stop().assert_held(&cluster, 3);
+            // The next load counts from 1 again.
+            assert_eq!(ask(&cluster, 1, "FLUSHALL"), Reply::ok());
+        }
     }
 }
 
 #[test]
 fn a_node_that_has_resumed_takes_more_writes_than_its_log_holds() {
-    // With one partition, a single log has all of the memory that the writes exceed.
-    let mut cluster = Cluster::start(&Shape::one().partitions(1).set_text("node", "log_memory", "9 MiB"));
-    ask(&cluster, 1, "SET key first");
-    terminate(&mut cluster, &[1]);
-    start(&mut cluster, &[1]);
-    assert_eq!(ask(&cluster, 1, "GET key"), Reply::bulk("first"));
-    let (mut client, value) = (cluster.connect(1), "v".repeat(32 << 10));
-    (0..800).for_each(|_| assert_eq!(client.ask(&["SET", "key", &value]), Reply::ok()));
+    for mode in MODES {
+        // With one partition, a single log has all of the memory that the writes exceed.
+        let mut cluster =
+            Cluster::start(&Shape::one().durability(mode).partitions(1).set_text("node", "log_memory", "9 MiB"));
+        ask(&cluster, 1, "SET key first");
+        terminate(&mut cluster, &[1]);
+        start(&mut cluster, &[1]);
+        assert_eq!(ask(&cluster, 1, "GET key"), Reply::bulk("first"));
+        let (mut client, value) = (cluster.connect(1), "v".repeat(32 << 10));
+        (0..800).for_each(|_| assert_eq!(client.ask(&["SET", "key", &value]), Reply::ok()));
+    }
 }
 
 /// Opening a FIFO blocks, so the load never ends.
@@ -165,7 +173,7 @@ fn a_signal_ends_a_node_that_is_loading_and_leaves_its_data() {
 
 #[test]
 fn the_number_of_cpus_may_change_and_a_crash_after_the_start_is_a_loss() {
-    let mut cluster = Cluster::start(&Shape::one().partitions(5).cpus(&[2]));
+    let mut cluster = Cluster::start(&Shape::one().in_memory().partitions(5).cpus(&[2]));
     let written = write_everything(&cluster);
     terminate(&mut cluster, &[1]);
     cluster.node_mut(1).start_with(&["--set", "node.cpus=1"]);
@@ -217,7 +225,7 @@ fn an_older_copy_is_rejected_and_the_node_copies_from_its_peers() {
 
 #[test]
 fn data_that_was_not_mounted_at_one_start_is_used_at_the_next() {
-    let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(2));
+    let mut cluster = Cluster::start(&Shape::three().in_memory().core(&[1]).partitions(2));
     let written = write_everything(&cluster);
     terminate(&mut cluster, &[1, 2, 3]);
     let dirs = [1, 2, 3].map(|node| (saved(&cluster, node), cluster.folder().join(format!("aside-{node}"))));
@@ -258,7 +266,7 @@ fn a_copy_that_was_made_while_the_node_waited_for_the_core_is_refused_later() {
 
 #[test]
 fn damaged_files_stop_the_start_with_the_file_and_the_remedy() {
-    let mut cluster = Cluster::start(&Shape::one().partitions(2));
+    let mut cluster = Cluster::start(&Shape::one().in_memory().partitions(2));
     ask(&cluster, 1, "SET k v");
     terminate(&mut cluster, &[1]);
     let (dir, whole) = (saved(&cluster, 1), cluster.folder().join("whole"));
@@ -301,7 +309,7 @@ fn damaged_files_stop_the_start_with_the_file_and_the_remedy() {
 
 #[test]
 fn a_node_that_cannot_save_the_only_copy_retries_until_it_can() {
-    let mut cluster = Cluster::start(&Shape::one().partitions(2));
+    let mut cluster = Cluster::start(&Shape::one().in_memory().partitions(2));
     ask(&cluster, 1, "SET k v");
     fs::write(saved(&cluster, 1), "in the way").unwrap();
     cluster.node(1).signal(Signal::SIGTERM);
@@ -314,7 +322,7 @@ fn a_node_that_cannot_save_the_only_copy_retries_until_it_can() {
 
 #[test]
 fn a_stop_that_cannot_finish_the_log_fails() {
-    let mut cluster = Cluster::start(&Shape::one().partitions(2).set_text("node", "durability", "async"));
+    let mut cluster = Cluster::start(&Shape::one().partitions(2));
     ask(&cluster, 1, "SET k v");
     let manifest = saved(&cluster, 1).join("manifest");
     until("the log counts", || fs::remove_file(&manifest).ok());
@@ -330,7 +338,7 @@ fn a_stop_that_cannot_finish_the_log_fails() {
 #[test]
 fn a_stop_fails_if_the_node_is_killed_before_it_has_saved() {
     for command in [&["stop"][..], &["stop", "--cluster"]] {
-        let cluster = Cluster::start(&Shape::one().partitions(2));
+        let cluster = Cluster::start(&Shape::one().in_memory().partitions(2));
         ask(&cluster, 1, "SET k v");
         fs::write(saved(&cluster, 1), "in the way").unwrap();
         let (code, error) = std::thread::scope(|scope| {
@@ -360,7 +368,7 @@ fn another_reader_does_not_use_up_the_report_of_a_save() {
 
 #[test]
 fn no_node_is_stopped_if_one_would_not_save() {
-    let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(2));
+    let mut cluster = Cluster::start(&Shape::three().in_memory().core(&[1]).partitions(2));
     terminate(&mut cluster, &[3]);
     cluster.node_mut(3).start_with(&["--set", "node.save_on_stop=false"]);
     ask(&cluster, 3, "DBSIZE");

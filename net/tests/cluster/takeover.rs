@@ -89,6 +89,8 @@ fn a_killed_process_is_detected_before_the_suspicion_timeout() {
         assert!(killed_at.elapsed() < SUSPICION / 2, "node {killed} was detected by the timeout");
         let before = cluster.connect(leader).ask(&["GETSET", "k", &round.to_string()]);
         assert_eq!(before, Reply::bulk((round - 1).to_string()));
+        // If it led the core again, it would wait for the suspicion timeout before it resumed from its log.
+        cluster.node(killed).lose_log();
         cluster.node_mut(killed).start();
         cluster.wait_for_member(leader, killed);
     }

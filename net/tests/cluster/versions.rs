@@ -115,7 +115,7 @@ fn an_isolated_leader_keeps_accepting_writes_through_a_failover() {
 
 #[test]
 fn restarts_lose_no_write_and_replaced_actors_are_retired() {
-    let mut cluster = Cluster::start(&Shape::leader_and_followers().small_log());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().in_memory().small_log());
     assert_eq!(ask(&mut connect(&cluster, 2), "VV.DELTA n 1 W 2"), "[0,1,0]");
     cluster.node_mut(2).kill();
     cluster.node_mut(2).start();

@@ -35,9 +35,17 @@ fn a_write_outlives_its_leader() {
 
 #[test]
 fn a_clean_stop_saves_the_data() {
-    let mut cluster = start_with_key(Shape::one());
+    let mut cluster = start_with_key(Shape::one().in_memory());
     cluster.node(1).signal(Signal::SIGTERM);
     assert!(cluster.node_mut(1).end().success());
+    cluster.node_mut(1).start();
+    assert_eq!(retry(&cluster, 1, "GET k"), Reply::bulk("kept"));
+}
+
+#[test]
+fn a_write_outlives_a_crash() {
+    let mut cluster = start_with_key(Shape::one().suspicion("2 s"));
+    cluster.node_mut(1).kill();
     cluster.node_mut(1).start();
     assert_eq!(retry(&cluster, 1, "GET k"), Reply::bulk("kept"));
 }
@@ -68,6 +76,7 @@ fn lost_data_is_loaded_from_the_database() {
     let mut cluster = start_with_key(Shape::one().partitions(1).set_text("sink", "database", "redb"));
     assert_eq!(retry(&cluster, 1, "SET k stored ACK SINK"), Reply::ok());
     cluster.node_mut(1).kill();
+    cluster.node(1).lose_log();
     cluster.node_mut(1).start();
     until("the loss is accepted", || {
         matches!(retry(&cluster, 1, "CORE ACCEPTLOSS ALL"), Reply::Array(losses) if !losses.is_empty()).then_some(())

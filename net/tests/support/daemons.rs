@@ -14,12 +14,16 @@ use quorate::local_cluster::{
 };
 use quorate::report::{GroupEntry, Report};
 use quorate_engine::machine::command::{Command, Op};
+use quorate_server::wal::manifest::{self, Manifest};
 use tempfile::TempDir;
 
 use super::resp::{Reply, Resp};
 
 /// Long enough for a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
+
+/// The default mode, whose clean stop finishes a log, and the one whose clean stop saves a checkpoint.
+pub(crate) const MODES: [&str; 2] = ["async", "memory"];
 
 /// The configuration of a cluster.
 #[derive(Clone, Debug)]
@@ -110,6 +114,15 @@ impl Shape {
     pub(crate) fn small_log(self) -> Self {
         let limited = self.set_text("limits", "key_max", "1 KiB").set_text("limits", "value_max", "64 KiB");
         limited.set_text("node", "log_memory", "4 MiB")
+    }
+
+    /// Sets `memory` mode, for a test of a process that has lost its data, or of the save at a clean stop.
+    pub(crate) fn in_memory(self) -> Self {
+        self.durability("memory")
+    }
+
+    pub(crate) fn durability(self, mode: &str) -> Self {
+        self.set_text("node", "durability", mode)
     }
 
     /// Lets requests outlast a stall of the machine.
@@ -570,6 +583,25 @@ impl Daemon {
         fs::remove_dir_all(&self.data).expect("a folder of our own");
     }
 
+    /// Deletes its write-ahead log and keeps its core store, so that it starts empty.
+    pub(crate) fn lose_log(&self) {
+        fs::remove_dir_all(self.log_dir()).expect("it has written a log");
+    }
+
+    /// Deletes the rings of its killed process, as a power cut does.
+    pub(crate) fn lose_rings(&self) {
+        fs::remove_dir_all(self.rings().expect("it has had rings")).expect("a folder of our own");
+    }
+
+    /// Returns the directory of rings that its manifest names.
+    pub(crate) fn rings(&self) -> Option<PathBuf> {
+        manifest::load::<Manifest>(&self.log_dir()).ok()?.rings.map(PathBuf::from)
+    }
+
+    fn log_dir(&self) -> PathBuf {
+        self.data.join(format!("saved-{}", self.id))
+    }
+
     /// Moves its data directory away, for [`Daemon::find_disk`].
     pub(crate) fn shelve_disk(&self) {
         fs::rename(&self.data, self.data.with_extension("shelved")).expect("a folder of our own");
@@ -635,6 +667,8 @@ impl Daemon {
 impl Drop for Daemon {
     fn drop(&mut self) {
         self.child = None;
+        // They would otherwise stay until the next node on this machine starts.
+        let _ = self.rings().map(fs::remove_dir_all);
         let log = self.log();
         if thread::panicking() {
             let lines: Vec<&str> = log.lines().collect();

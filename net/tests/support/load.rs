@@ -183,7 +183,7 @@ fn write(mut client: Client, filler: usize, acknowledged: &AtomicU64, is_over: &
     }
 }
 
-fn key(index: usize) -> String {
+pub(crate) fn key(index: usize) -> String {
     format!("load:{index}")
 }
 
@@ -191,6 +191,6 @@ fn digits(text: &str) -> &str {
     text.trim_end_matches('.')
 }
 
-const KEYS: usize = 1_000;
+pub(crate) const KEYS: usize = 1_000;
 const WINDOW: usize = 64;
 const WRITES_MAX: u64 = 5_000_000;

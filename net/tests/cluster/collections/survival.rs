@@ -65,6 +65,7 @@ fn a_restarted_node_gets_every_type_by_snapshot_while_elements_move() {
     // The log no longer reaches back to the collections.
     run(client, &format!("{}DEL filler", format!("SET filler {}; ", "v".repeat(100_000)).repeat(120)));
     cluster.node_mut(3).kill();
+    cluster.node(3).lose_log();
     cluster.node_mut(3).start();
     until("node 3 follows", || {
         run(client, &["LMOVE {b}l {b}moved LEFT LEFT; LMOVE {b}moved {b}l RIGHT RIGHT"; 5].join("; "));

@@ -65,7 +65,7 @@ fn order(cluster: &Cluster) -> Reply {
 #[test]
 fn a_snapshot_above_the_limit_of_an_instance_survives_rejoins_a_backup_and_a_stop() {
     // The filler must wrap the only log, which has the order.
-    let shape = Shape::three().core(&[1, 2, 3]).cpus(&[1, 1, 1]).partitions(1).small_log().patient();
+    let shape = Shape::three().in_memory().core(&[1, 2, 3]).cpus(&[1, 1, 1]).partitions(1).small_log().patient();
     let (cluster, machines) = (Cluster::launch(&shape, &[false; 3]), Machines::default().with::<Book<false>>());
     let mut nodes = start_ready(&cluster, &[1, 2, 3], &machines, Birth::Create);
     assert_eq!(order(&cluster), Reply::bulk("1"));
@@ -97,7 +97,7 @@ fn a_snapshot_above_the_limit_of_an_instance_survives_rejoins_a_backup_and_a_sto
 
 #[test]
 fn a_failed_snapshot_fails_the_backup_the_stop_and_the_next_readiness_check() {
-    let cluster = Cluster::launch(&Shape::one().partitions(2), &[false]);
+    let cluster = Cluster::launch(&Shape::one().in_memory().partitions(2), &[false]);
     let machines = Machines::default().with::<Book<true>>();
     let node = start_ready(&cluster, &[1], &machines, Birth::Create).remove(0);
     assert_eq!([order(&cluster), ask(&cluster, 1, "SET {a}plain 1")], [Reply::bulk("1"), Reply::ok()]);

@@ -39,7 +39,7 @@ fn event_names(reply: &Reply) -> Vec<String> {
 
 #[test]
 fn a_restarted_node_resets_no_reader_that_others_can_continue() {
-    let mut cluster = Cluster::start(&Shape::three().partitions(16));
+    let mut cluster = Cluster::start(&Shape::three().in_memory().partitions(16));
     let client = &mut cluster.connect(1);
     let cursor = Reader::from_now(client, &[]).cursor;
     (0..100).for_each(|number| set(client, &format!("k{number}")));

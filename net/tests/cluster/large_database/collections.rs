@@ -124,6 +124,7 @@ fn a_stream_of_1_gib_and_five_million_members_fail_over_move_and_are_restored() 
 
     cluster.node_mut(killed).kill();
     until("another node leads", || group_at(&cluster, entry).filter(|it| ![0, killed].contains(&it.leader)));
+    cluster.node(killed).lose_log();
     cluster.node_mut(killed).start();
     assert_eq!(contents(&cluster, entry, "live"), expected, "after the failover");
     wait_for_members(&cluster, entry, &ALL);

@@ -102,6 +102,7 @@ fn every_stage_of_a_total_outage_fires_an_alert() {
     assert_firing(&cluster, [&before, &scrape_all(&cluster)], &["ClusterDown", "ScrapeFailing"]);
     assert_firing(&cluster, [&before, &Samples::new()], &["ClusterDown"]);
 
+    (1..=3).for_each(|node| cluster.node(node).lose_log());
     (1..=3).for_each(|node| cluster.node_mut(node).start());
     let lost = until("all nodes are back without their data", || {
         let is_back = |node| try_get(&cluster.admin(node), "/readyz").is_ok_and(|it| it.body.contains("accept-loss"));

@@ -204,7 +204,7 @@ fn a_trimmed_stream_and_a_damaged_or_foreign_segment_are_refused() {
 
 #[test]
 fn a_book_in_parts_survives_a_rejoin_and_a_stop_and_is_dumped_and_loaded() {
-    let mut cluster = start_exchange(&Shape::three().core(&ALL).suspicion("1 s"));
+    let mut cluster = start_exchange(&Shape::three().in_memory().core(&ALL).suspicion("1 s"));
     rest(&cluster, 3_000);
     let before = depth(&cluster, 1);
     cluster.node_mut(3).kill();

@@ -72,6 +72,7 @@ fn only_an_operator_replaces_a_cluster_and_a_loss_needs_none(database: &Database
     assert_stands_back(&old);
 
     new.kill_together(&[1]);
+    new.node(1).lose_log();
     start(&mut new, &[1]);
     until("it listens", || new.try_status(1));
     accept_loss(&new);
@@ -206,6 +207,7 @@ fn a_new_pattern_keeps_its_keys_on_the_database_of_another_cluster(database: &Da
     let shape = with_sink(one_group(), &database.address());
     let mut cluster = Cluster::start(&shape);
     cluster.kill_together(&[1]);
+    cluster.node(1).lose_log();
     start(&mut cluster, &[1]);
     until("it listens", || cluster.try_status(1));
     accept_loss(&cluster);

@@ -64,7 +64,7 @@ fn a_group_that_splits_during_the_outage_drops_its_copies() {
 #[test]
 fn a_restarted_node_keeps_its_copies_unless_commits_from_before_its_log_are_lost() {
     let Some(mut database) = Database::start() else { return };
-    let mut cluster = Cluster::start(&cache_of(&database, Shape::one().partitions(1)));
+    let mut cluster = Cluster::start(&cache_of(&database, Shape::one().in_memory().partitions(1)));
     wait_until_unpinned(&mut cluster.connect(1));
     database.back_up();
     assert_eq!(ask(&mut cluster.connect(1), "HSET team:a goals 4"), Reply::Int(0));

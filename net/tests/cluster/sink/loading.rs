@@ -79,6 +79,7 @@ fn after_a_loss_a_leader_with_an_empty_file_waits_for_the_files_of_the_others() 
     set(&mut cluster.connect(1), "balance", "100");
     until("all have a copy", || (status(&cluster, 3, "rows") != Reply::Int(0) && is_caught_up(&cluster)).then_some(()));
     cluster.kill_together(&ALL);
+    ALL.into_iter().for_each(|node| cluster.node(node).lose_log());
     for node in [1, 2] {
         std::fs::remove_file(cluster.folder().join(format!("data-{node}/keys.redb"))).unwrap();
     }

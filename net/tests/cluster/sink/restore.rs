@@ -3,7 +3,7 @@
 use super::*;
 
 fn without_saving() -> Shape {
-    Shape::three().set("node", "save_on_stop", false)
+    Shape::three().in_memory().set("node", "save_on_stop", false)
 }
 
 fn start_all(cluster: &mut Cluster) {

@@ -157,7 +157,10 @@ fn manifest_of(cluster: &Cluster, node: u16) -> Manifest {
 
 #[test]
 fn core_stores_of_version_1_open_whole_with_a_node_missing() {
-    let mut cluster = Cluster::launch(&Shape::three().partitions(2).set_text("cluster", "id", "fixture"), &[false; 3]);
+    let mut cluster = Cluster::launch(
+        &Shape::three().partitions(2).suspicion("3 s").set_text("cluster", "id", "fixture"),
+        &[false; 3],
+    );
     for node in 1..=3 {
         let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/v1/core-{node}.redb.gz"));
         let data = cluster.folder().join(format!("data-{node}"));
