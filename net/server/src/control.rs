@@ -51,7 +51,6 @@ mod wills;
 use std::sync::Arc;
 
 use quorate_engine::control::consensus::{Core, CoreInput};
-use quorate_engine::router::GroupUpdate;
 use quorate_engine::time::Instant;
 
 use crate::context::Shared;
@@ -63,7 +62,7 @@ use crate::wal::manifest::Manifest;
 
 use env::Env;
 use events::EventFeed;
-use groups::Groups;
+use groups::{Groups, HeldUpdates};
 use heartbeats::Heartbeats;
 use joining::{Applicants, Reminders, Search};
 use membership::Membership;
@@ -109,7 +108,7 @@ pub(crate) struct Control {
     users: UserFeed,
     topology: TopologyFeed,
     /// The configuration updates that wait for the feature version to be raised, or for the cluster time.
-    held_updates: Vec<GroupUpdate>,
+    held_updates: HeldUpdates,
 }
 
 /// What a node does for the others, mostly as a voter.
@@ -152,7 +151,7 @@ impl Control {
             events: EventFeed::new(),
             users: UserFeed::default(),
             topology: TopologyFeed::new(&env),
-            held_updates: Vec::new(),
+            held_updates: HeldUpdates::default(),
             env,
             net,
             core,

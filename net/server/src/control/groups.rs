@@ -143,6 +143,30 @@ impl Groups {
     }
 }
 
+/// The updates that the CPUs must not get yet. Only the newest of each group is kept, as [`Groups::record`] would do.
+#[derive(Debug, Default)]
+pub(super) struct HeldUpdates(FlatMap<GroupId, GroupUpdate>);
+
+impl HeldUpdates {
+    pub(super) fn hold(&mut self, updates: Vec<GroupUpdate>) {
+        for update in updates {
+            let group = update.config.active.group;
+            if self.0.get(&group).is_none_or(|held| held.config.version < update.config.version) {
+                self.0.insert(group, update);
+            }
+        }
+    }
+
+    /// Takes them in the order of their groups. Each successor's update has the map that makes it live.
+    pub(super) fn take(&mut self) -> Vec<GroupUpdate> {
+        std::mem::take(&mut self.0).into_values().collect()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use quorate_engine::config::GroupConfig;
@@ -168,5 +192,19 @@ mod tests {
         assert!(!record(&own, Some(&wide), None));
         assert!(!record(&own, None, Some(map)));
         assert!(record(&own, Some(&own), None));
+    }
+
+    #[test]
+    fn only_the_newest_update_of_each_group_is_held() {
+        let update = |(group, version)| {
+            let active = GroupConfig::undecided(GroupId(group), SlotMap::new(2).unwrap().slots_of(GroupId(group)));
+            let config = Arc::new(ConfigUpdate { version, active, pending: None, learners: Vec::new() });
+            GroupUpdate { config, missing: Arc::default(), is_closing: false, map: None }
+        };
+        let mut held = HeldUpdates::default();
+        held.hold([(1, 1), (0, 3), (1, 2)].map(update).to_vec());
+        held.hold([(0, 2), (1, 2), (1, 4)].map(update).to_vec());
+        assert_eq!(held.take(), [(0, 3), (1, 4)].map(update));
+        assert!(held.is_empty());
     }
 }

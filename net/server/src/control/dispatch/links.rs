@@ -196,15 +196,15 @@ impl Control {
         }
         // No CPU learns of the groups of an outdated cluster.
         if !env.shared.upgrade.is_supported() {
-            return self.held_updates.append(&mut updates);
+            return self.held_updates.hold(updates);
         }
-        updates.splice(..0, self.held_updates.drain(..));
+        updates.splice(..0, self.held_updates.take());
         if !updates.is_empty() {
             registration.record_formed();
         }
         // A group may lead as soon as a CPU has both its update and the incarnation, so the later of them waits.
         if registration.is_admitted() && !env.shared.cluster_time.is_settled() {
-            return self.held_updates = updates;
+            return self.held_updates.hold(updates);
         }
         registration.try_admit(env, self.membership.founding(), groups, &mut self.operations);
         updates.retain(|update| groups.record(update));
