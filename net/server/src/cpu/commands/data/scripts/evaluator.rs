@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_client::wire::Audience;
 use quorate_engine::Level;
+use quorate_engine::feature::UpgradeStage;
 use quorate_engine::ids::Slot;
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::Command;
@@ -100,6 +101,9 @@ impl Interpreter {
         let result = SCRATCH.with_borrow_mut(|scratch| {
             let Caller { database, user } = Caller::decode(caller);
             scratch.parts.database = database;
+            // Replicas need not agree on the stage: only the leader runs a script, and it logs the writes.
+            let upgrade = self.shared.as_ref().map_or(UpgradeStage::Finalized, |shared| shared.upgrade_stage());
+            scratch.parts.set_upgrade(upgrade, false);
             let user = scratch.user(user)?;
             let result = work(&mut Dispatcher { interpreter: self, calls, user, scratch });
             scratch.answers.clear();
