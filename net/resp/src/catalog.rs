@@ -1,5 +1,6 @@
 //! The commands that a server offers: the rows of the table, completed and extended by the server's own.
 
+use std::collections::HashSet;
 use std::sync::LazyLock;
 
 use super::name_map::NameMap;
@@ -29,11 +30,13 @@ impl Catalog {
     /// Leaks the merged rows, so build a catalog once, in a static.
     ///
     /// # Panics
-    /// If the name of a new row is taken, or its container is missing.
+    /// If a name is given twice, the table has the name of a new row, or a container is missing.
     pub fn new(rows: impl IntoIterator<Item = &'static CommandRow>) -> Self {
         let mut all: Vec<(CommandRow, Vec<CommandRow>)> =
             table::rows().map(|row| (*row, row.subcommands.to_vec())).collect();
+        let mut names = HashSet::new();
         for row in rows {
+            assert!(names.insert(row.name), "{} is registered twice", row.name);
             let Some((command, subcommands)) = all.iter_mut().find(|(command, _)| command.name == row.container())
             else {
                 assert_eq!(row.name, row.container(), "a container is registered before its subcommands");
@@ -41,7 +44,7 @@ impl Catalog {
                 continue;
             };
             if let Some(known) = subcommands.iter_mut().chain([command]).find(|known| known.name == row.name) {
-                assert_eq!(known.summary, row.summary, "{} is registered twice", row.name);
+                assert_eq!(known.summary, row.summary, "the table already has {}", row.name);
                 *known = *row;
             } else {
                 subcommands.insert(subcommands.partition_point(|other| other.name < row.name), *row);
@@ -118,4 +121,31 @@ fn nest(command: CommandRow, mut subcommands: Vec<CommandRow>) -> CommandRow {
         }
     }
     command.subcommands(subcommands.leak())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::table::Group;
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "novel is registered twice")]
+    fn a_new_row_cannot_be_listed_twice() {
+        static ROW: CommandRow = CommandRow::new("novel", 1, Group::Generic);
+        Catalog::new([&ROW, &ROW]);
+    }
+
+    #[test]
+    #[should_panic(expected = "get is registered twice")]
+    fn a_row_of_the_table_cannot_be_replaced_twice() {
+        static ROW: CommandRow = table::public("get");
+        Catalog::new([&ROW, &ROW]);
+    }
+
+    #[test]
+    #[should_panic(expected = "the table already has get")]
+    fn a_new_row_cannot_take_a_name_of_the_table() {
+        static ROW: CommandRow = CommandRow::new("get", 2, Group::String);
+        Catalog::new([&ROW]);
+    }
 }
