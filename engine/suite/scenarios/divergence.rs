@@ -6,7 +6,7 @@ use quorate_engine::ids::{Incarnation, LogIndex, NodeId, ReplicaId};
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::kv::Damage;
 use quorate_engine::message::Message;
-use quorate_engine::output::{Event, Output, Refusal, Stuck, Token};
+use quorate_engine::output::{Event, Outcome, Output, Refusal, Stuck, Token};
 use quorate_engine::replication::comparison::Window;
 use quorate_engine::scheduler::Limits;
 use quorate_engine::slots::{SlotMap, slot_of};
@@ -64,7 +64,7 @@ fn a_flipped_byte_on_an_idle_follower_is_detected_and_repaired() {
 }
 
 #[test]
-fn a_corrupt_leader_without_a_core_says_that_nobody_else_can_lead() {
+fn a_corrupt_leader_without_a_core_refuses_requests_because_nobody_else_can_lead() {
     let placement = Placement::new(SlotMap::new(1).unwrap(), vec![A], 1, 1).unwrap();
     let me = ReplicaId { node: A, incarnation: Incarnation(1) };
     let groups = vec![placement.group(G).with_incarnation(me.incarnation)];
@@ -82,6 +82,17 @@ fn a_corrupt_leader_without_a_core_says_that_nobody_else_can_lead() {
     assert!((1..1_000).any(|ms| {
         engine.end_turn(Instant(ms * 1_000_000)).any(|output| matches!(output, Output::Notify(event) if event == stuck))
     }));
+
+    let mut get = Vec::new();
+    Command::new(Op::Get, b"key").encode_into(&mut get);
+    let refused = Outcome::Refused(Refusal::Diverged { group: G, why: Stuck::NobodyElse });
+    for (token, command) in [(Token(2), &get), (Token(3), &set)] {
+        let request = Request { token, group: G, slot, command, level, after };
+        let mut outputs = engine.handle(Instant(1_000_000_000), Input::Request(request));
+        assert!(
+            outputs.any(|it| matches!(it, Output::Reply { token: to, outcome } if to == token && outcome == refused))
+        );
+    }
 }
 
 #[test]
