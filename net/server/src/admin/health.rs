@@ -109,7 +109,7 @@ pub(super) fn startup_obstacles(facts: &Facts, shared: &Shared, census: &[Option
     if shared.security.keyring().is_unrecorded(shared.feature_version()) {
         reasons.push("the consistent core has not recorded the node's configuration yet".to_owned());
     }
-    // A version 1 core sends a node its incarnation, then its groups, and the event of its registration last.
+    // A node gets its incarnation, its groups and the event of its registration in separate messages, and the event last.
     let recorded = shared.exchange.nodes().get(&facts.node).map(|known| known.incarnation);
     let own = census.iter().flatten().find_map(|census| census.replica);
     if recorded.zip(own).is_some_and(|(recorded, own)| recorded < own.incarnation) {
