@@ -64,7 +64,7 @@ pub use super::types::birth::Birth;
 pub use super::types::command::{Activation, Command};
 pub use super::types::record::Planned;
 pub use super::types::refusal::MachineError;
-pub use super::types::reserved::{ActiveVersion, SINK_ORIGIN_KEY, restore_operations};
+pub use super::types::reserved::{ActiveVersion, SINK_ORIGIN_KEY, VOTERS_KEY, restore_operations};
 pub use super::types::resumption::{Resumption, Saved};
 
 /// The replicated state of the consistent core. The same commands produce the same state on every core node.

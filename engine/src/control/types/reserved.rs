@@ -31,7 +31,7 @@ const RESTORE_KEY: &str = "quorate:restore";
 const LOCATION_KEY: &str = "quorate:location";
 const JOIN_KEY: &str = "quorate:join";
 /// Shows the voters, once they have changed.
-const VOTERS_KEY: &str = "quorate:voters";
+pub const VOTERS_KEY: &str = "quorate:voters";
 const PASSWORD_KEY: &str = "quorate:password";
 const ORDER_KEY: &str = "quorate:partition:order";
 const QUORUM_KEY: &str = "quorate:quorum";

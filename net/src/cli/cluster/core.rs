@@ -5,6 +5,7 @@ mod status;
 use std::io::IsTerminal as _;
 
 use clap::{Args, Subcommand};
+use quorate_engine::control::state::VOTERS_KEY;
 
 use super::status::failure;
 use crate::cli::endpoint::ConnectArgs;
@@ -177,7 +178,7 @@ fn change_voters(endpoint: &ConnectArgs, verb: &str, nodes: &[u16]) -> Result<St
     let words: Vec<String> =
         ["CORE", verb].map(str::to_owned).into_iter().chain(nodes.iter().map(u16::to_string)).collect();
     ask(endpoint, &words.iter().map(String::as_bytes).collect::<Vec<_>>())?;
-    let voters = ask(endpoint, &[b"CORE.GET", b"quorate:voters"])?.field("value").text();
+    let voters = ask(endpoint, &[b"CORE.GET", VOTERS_KEY.as_bytes()])?.field("value").text();
     Ok(match voters.split_whitespace().count() {
         0 => "the voters are unchanged".to_owned(),
         count if count % 2 == 1 => format!("the voters are now: {voters}"),
