@@ -287,3 +287,30 @@ pub(super) fn encode(message: &impl Serialize) -> Vec<u8> {
     Control { json: &crate::json::to_string(message) }.encode(&mut frame);
     frame
 }
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+    use serde_json::Value;
+
+    use super::*;
+
+    fn assert_unchanged<T: Serialize + DeserializeOwned>(json: &str) {
+        let message: T = serde_json::from_slice(json.as_bytes()).expect(json);
+        let value = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).expect(json);
+        assert_eq!(value(&crate::json::to_vec(&message)), value(json.as_bytes()));
+    }
+
+    #[test]
+    fn messages_of_version_6_are_read_and_written_unchanged() {
+        for line in include_str!("messages/version_6.txt").lines().filter(|line| !line.starts_with('#')) {
+            let (direction, json) = line.split_once(' ').unwrap();
+            if direction != "from" {
+                assert_unchanged::<ToCore>(json);
+            }
+            if direction != "to" {
+                assert_unchanged::<FromCore>(json);
+            }
+        }
+    }
+}
