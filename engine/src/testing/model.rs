@@ -30,6 +30,7 @@
 //!   number.
 //! - *Memory* is ample, so logs are never trimmed and there are no snapshots. Each write fills one message.
 //! - *Batches* for lazy followers leave at any moment, without time passing, as they do when a prompt follower is late.
+//! - *Timed rounds*, which measure the members, are lease requests. A model has those only as renewals.
 //! - *Commit notices*, which carry the commit index when no other message does, are not waited for.
 //! - *Losses* are accepted only once they are real, so no live process is declared dead, unless the operator lies.
 //! - *Bootstrap* is complete: all members know that the first entry is committed, and no messages are in flight.

@@ -12,7 +12,7 @@ const MIB: u64 = 1 << 20;
 const RESIDENT_MAX: u64 = 256 * MIB;
 const LOG: u64 = 16 * MIB;
 /// The ring and the two batches of the write-ahead log.
-const WAL: u64 = LOG / 4 + 2 * LOG;
+const WAL: u64 = LOG / 2;
 /// The default that follows from those.
 const MEMORY_MAX: u64 = (RESIDENT_MAX - LOG / 4 * 5 - WAL - 64 * MIB) / 4 * 3;
 

@@ -55,7 +55,7 @@ impl Process {
         if !batch.records().is_empty() {
             self.ring.on_sealed(self.end);
         }
-        self.in_flight = Some((batch, is_published)).filter(|_| !self.mapping.has_died());
+        self.in_flight = (!self.mapping.has_died()).then_some((batch, is_published));
     }
 
     fn sync(&mut self) {

@@ -87,6 +87,7 @@ fn accept(env: &Env, cluster: ClusterMap, node: Option<NodeId>) -> Reply {
 }
 
 /// Returns the id that an applicant has already: its own, or that of the member whose host name it has.
+#[expect(clippy::result_large_err, reason = "it runs once for each application")]
 fn identify(
     env: &Env,
     directory: &Directory,

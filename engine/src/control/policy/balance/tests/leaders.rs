@@ -36,7 +36,7 @@ impl Cluster {
         core::array::from_fn(|index| self.state.left(NodeId(u16::try_from(index + 1).unwrap())).led)
     }
 
-    fn set_zone(&mut self, node: u16, zone: &str) {
+    pub(super) fn set_zone(&mut self, node: u16, zone: &str) {
         let Operation::Set { key, value, version } = Operation::register_zone(NodeId(node), Some(zone)) else {
             unreachable!()
         };

@@ -19,13 +19,6 @@ impl Cluster {
         self.state.apply(&Command::Observe { down: Vec::new(), back, off: Vec::new(), right: Vec::new() });
     }
 
-    fn set_zone(&mut self, node: u16, zone: &str) {
-        let Operation::Set { key, value, version } = Operation::register_zone(NodeId(node), Some(zone)) else {
-            unreachable!()
-        };
-        self.operate(operation::Decision::Set { key, value, version });
-    }
-
     fn is_whole(&self) -> bool {
         group_ids(&self.state).all(|group| self.state.is_at_rest(group) && self.state.nodes_of(group).len() == 3)
     }
