@@ -102,7 +102,7 @@ impl Group {
         self.on_diverged(shared, Window { first, last: self.replica.applied.index });
     }
 
-    /// Its state was wrong at a clean stop, and was not saved. The restart is an operator's consent to a repair.
+    /// Its state was wrong when the last process ended, and is not loaded. The restart is an operator's consent to a repair.
     pub(super) fn await_repair(&mut self) {
         self.diverged = Some(Box::new(Diverged::new(Condition::Corrupt, None)));
     }

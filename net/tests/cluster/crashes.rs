@@ -126,7 +126,7 @@ fn without_the_rings_the_loss_must_be_accepted_and_the_nodes_continue_from_their
     start(&mut cluster, &ALL);
     for node in ALL {
         assert!(incarnation(&cluster, node) > 3);
-        wait_for_log(&cluster, node, "cannot use the ring of the last process");
+        wait_for_log(&cluster, node, "the ring of the last process is gone");
     }
     accept_reported_loss(&cluster, "short");
     assert_everything(&cluster, &written);

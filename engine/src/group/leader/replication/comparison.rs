@@ -153,12 +153,12 @@ impl Replicator<'_> {
         }
     }
 
-    /// A peer says that it is wrong: it gets a snapshot.
+    /// A peer says that it is wrong: it gets a snapshot. One whose repair is off says so only after its restart.
     pub(super) fn handle_peer_diverged(&mut self, net: &mut impl Network, now: Instant, position: usize) {
         let peer = &mut self.own.peers[position];
         peer.compared.is_wrong = true;
         // During a snapshot this does not count as a response, so that a stalled transfer still times out.
-        if !matches!(peer.progress, Progress::Snapshot(_)) && net.settings().repair {
+        if !matches!(peer.progress, Progress::Snapshot(_)) {
             peer.heard = now;
             self.begin_snapshot(net, position, now);
         }
