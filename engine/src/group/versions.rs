@@ -1,5 +1,6 @@
 //! What a group shows to [version vectors](crate::shard::versions).
 
+use super::replication::distances::Distances;
 use super::{Group, Shared};
 use crate::base::ids::{EntryId, Epoch, LogIndex, NodeId, ReplicaId};
 use crate::config::Settings;
@@ -21,6 +22,8 @@ pub(crate) struct Site<'a> {
     /// The epoch in which it leads and takes requests.
     pub(crate) serving: Option<Epoch>,
     pub(crate) connected: &'a [ReplicaId],
+    /// Tells which links are down. One that is cut, or leads to a node that hangs, keeps its connection.
+    pub(crate) distances: &'a Distances,
     /// Nodes whose connection takes no more bytes for now.
     pub(crate) busy: &'a [NodeId],
     /// Of all groups on this CPU, pending writes excluded.
@@ -46,6 +49,7 @@ impl Group {
             leads: self.leads(),
             serving: self.serves(),
             connected: &shared.connected,
+            distances: shared.fanout.distances(),
             busy: &shared.busy,
             used_bytes: shared.used_bytes + shared.reserved_bytes,
             memory_limit: shared.memory.of(self.config.members.iter().map(|it| it.node).chain([shared.me.node])),

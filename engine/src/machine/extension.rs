@@ -116,7 +116,7 @@ impl Encoded {
     }
 
     /// Sets the `time` of the envelope.
-    pub(super) fn with_time(mut self, time: i64) -> Self {
+    pub(crate) fn with_time(mut self, time: i64) -> Self {
         self.0[TIME_AT..HEAD_BYTES].copy_from_slice(&time.to_le_bytes());
         self
     }

@@ -1,7 +1,9 @@
-//! Version vectors: rules, contexts and limits. `schedules` has the faults, `merging` the properties.
+//! Version vectors: rules, contexts and limits. `schedules` has the faults, `merging` the properties, and `second_copy` the
+//! default acknowledgement.
 
 mod merging;
 mod schedules;
+mod second_copy;
 
 use std::time::Duration;
 

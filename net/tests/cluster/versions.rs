@@ -76,9 +76,10 @@ fn every_side_of_a_partition_accepts_writes_and_the_conflict_is_published_once()
     assert_eq!(ask(&mut clients[2], "VV.GET stock:1"), empty);
 
     network.isolate(&[1, 2, 3]);
-    assert_eq!(ask(&mut clients[0], "VV.DELTA stock:1 100"), "[1,0,0]");
-    assert_eq!(ask(&mut clients[0], "VV.DELTA stock:1 20"), "[2,0,0]");
-    assert_eq!(ask(&mut clients[1], "VV.DELTA stock:1 -30"), "[0,1,0]");
+    // These do not wait, so the leader appends its own before it misses its quorum. That fixes the text of the conflict.
+    assert_eq!(ask(&mut clients[0], "VV.DELTA stock:1 100 W 1"), "[1,0,0]");
+    assert_eq!(ask(&mut clients[0], "VV.DELTA stock:1 20 W 1"), "[2,0,0]");
+    assert_eq!(ask(&mut clients[1], "VV.DELTA stock:1 -30 W 1"), "[0,1,0]");
     assert_eq!(ask(&mut clients[1], "VV.COMPARE stock:1 2,0,0 0,1,0"), "\"CONCURRENT\"");
     clients.iter_mut().for_each(|client| client.send(&["SET", "plain", "1"]));
     for client in &mut clients {
@@ -93,6 +94,24 @@ fn every_side_of_a_partition_accepts_writes_and_the_conflict_is_published_once()
     assert_eq!(json(&subscriber.receive()), r#"["message","vv:conflict","stock:1 2,0,0 0,1,0"]"#);
     clients[0].ask(&["PUBLISH", "vv:conflict", "end"]);
     assert_eq!(json(&subscriber.receive()), r#"["message","vv:conflict","end"]"#);
+}
+
+#[test]
+fn a_write_waits_for_a_second_copy_until_the_links_of_its_node_are_down() {
+    // The test would run out of time if the writes had to wait for a timeout.
+    let (cluster, network) =
+        Network::launch(Shape::leader_and_followers().small_log().set_text("limits", "request_timeout", "60 s"));
+    let mut clients = [1, 2, 3].map(|node| connect(&cluster, node));
+    assert_eq!(ask(&mut clients[2], "VV.DELTA copied 1"), "[0,0,1]");
+    let holds = |client: &mut Resp| ask(client, "VV.GET copied").starts_with(r#"{"value":"1","#);
+    network.isolate(&[3]);
+    assert!(clients[..2].iter_mut().any(holds));
+
+    for key in 0..100 {
+        assert_eq!(ask(&mut clients[2], &format!("VV.DELTA alone:{key} 1")), "[0,0,1]");
+    }
+    network.isolate(&[]);
+    wait_for(&mut clients[0], "alone:99", r#"{"value":"1","#);
 }
 
 #[test]

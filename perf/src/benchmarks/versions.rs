@@ -18,7 +18,7 @@ const KINDS: [&str; 5] = ["set", "vv-delta", "vv-delta-w2", "vv-delta-commit", "
 const KEY: &[u8] = b"px:ACME";
 const REQUESTS: [&[&[u8]]; KINDS.len()] = [
     &[b"SET", KEY, VALUE],
-    &[b"VV.DELTA", KEY, b"1"],
+    &[b"VV.DELTA", KEY, b"1", b"W", b"1"],
     &[b"VV.DELTA", KEY, b"1", b"W", b"2"],
     &[b"VV.DELTA", KEY, b"1", b"W", b"COMMIT"],
     &[b"VV.GET", KEY],

@@ -40,6 +40,11 @@ impl Site<'_> {
         self.connected.iter().copied().filter(|peer| self.is_named(*peer))
     }
 
+    /// Whether another replica is connected over a link that is up.
+    pub(super) fn reaches_peer(&self) -> bool {
+        self.peers().any(|peer| !self.distances.is_down(peer.node))
+    }
+
     pub(super) fn leader(&self) -> Option<ReplicaId> {
         self.update.active.leader_replica()
     }

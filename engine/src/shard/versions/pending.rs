@@ -95,8 +95,7 @@ impl Pending {
                 node.stats.pending_bytes -= OVERLAY_BYTES;
             }
         }
-        let write_quorum = site.update.active.write_quorum;
-        stream.take_decided(logged, write_quorum, now, |token, result| node.reply(token, site.applied, result));
+        stream.take_decided(logged, site, now, |token, result| node.reply(token, site.applied, result));
         if stream.is_finished() {
             self.resends.remove(&(*resend_at, id));
             self.streams.remove(&id);

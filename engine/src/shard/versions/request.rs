@@ -9,21 +9,21 @@ use crate::machine::extension::Encoded;
 use crate::machine::versions::Kind;
 use crate::machine::versions::codec::{self, Bytes};
 
+/// The `time` of a write that asks for [`Acknowledge::SecondCopy`], and whose arguments ask for one copy. The previous release
+/// ignores that field, so clients and forwarding nodes need not know which release serves the write.
+const WANTS_SECOND_COPY: i64 = 1;
+
 /// When a write is acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Acknowledge {
     /// When this many nodes hold it. It is lost only if all of them stop before it is logged.
     Copies(u8),
     /// When it is committed to the log, like an ordinary write.
     Commit,
-}
-
-impl Default for Acknowledge {
-    /// At once, by the node that accepts the write.
-    fn default() -> Self {
-        Self::Copies(1)
-    }
+    /// When two nodes hold it, or one if that node is paused or reaches no other replica.
+    #[default]
+    SecondCopy,
 }
 
 /// Builds the commands that [`Versions::submit`](super::Versions::submit) takes.
@@ -47,19 +47,19 @@ impl Request {
     /// Writes a value in place of those that `context` was read with. Answers the vector.
     #[must_use]
     pub fn put(key: &[u8], value: &[u8], context: Option<&[u8]>, acknowledge: Acknowledge) -> Encoded {
-        Kind::Write.encode(key, &Verb::Write(Edit::Put(value.into()), context.map(Bytes::from), acknowledge))
+        Self::write(key, Edit::Put(value.into()), context, acknowledge)
     }
 
     /// Deletes a counter, or the values that `context` was read with. Answers OK.
     #[must_use]
     pub fn delete(key: &[u8], context: Option<&[u8]>, acknowledge: Acknowledge) -> Encoded {
-        Kind::Write.encode(key, &Verb::Write(Edit::Delete, context.map(Bytes::from), acknowledge))
+        Self::write(key, Edit::Delete, context, acknowledge)
     }
 
     /// Adds to a counter. Answers the vector.
     #[must_use]
     pub fn delta(key: &[u8], amount: i64, acknowledge: Acknowledge) -> Encoded {
-        Kind::Write.encode(key, &Verb::Write(Edit::Delta(amount), None, acknowledge))
+        Self::write(key, Edit::Delta(amount), None, acknowledge)
     }
 
     /// Reads the rule of a key. Answers its text.
@@ -97,6 +97,14 @@ impl Request {
     pub fn resume(group: SlotRange) -> Encoded {
         Kind::Write.encode(codec::key_in(group.first), &Verb::SetPaused(false))
     }
+
+    fn write(key: &[u8], edit: Edit, context: Option<&[u8]>, acknowledge: Acknowledge) -> Encoded {
+        let (stated, time) = match acknowledge {
+            Acknowledge::SecondCopy => (Acknowledge::Copies(1), WANTS_SECOND_COPY),
+            Acknowledge::Copies(_) | Acknowledge::Commit => (acknowledge, 0),
+        };
+        Kind::Write.encode(key, &Verb::Write(edit, context.map(Bytes::from), stated)).with_time(time)
+    }
 }
 
 /// The arguments of a request. The order of variants is part of the wire format.
@@ -123,7 +131,13 @@ impl Verb {
     /// Decodes a request. A write that claims to be a read is refused, because hosts retry reads.
     pub(super) fn of(command: &Command<'_>) -> Option<Self> {
         let (kind, arguments) = Kind::of(command)?;
-        let verb: Self = codec::decode(arguments)?;
+        let mut verb: Self = codec::decode(arguments)?;
+        if let Self::Write(_, _, acknowledge) = &mut verb
+            && *acknowledge == Acknowledge::Copies(1)
+            && command.time == WANTS_SECOND_COPY
+        {
+            *acknowledge = Acknowledge::SecondCopy;
+        }
         let expected = match verb {
             Self::Get | Self::Rule | Self::Conflicts(_) | Self::Sync => Kind::Read,
             Self::Write(..) | Self::SetRule(_) | Self::SetPaused(_) => Kind::Write,
@@ -152,6 +166,22 @@ mod tests {
             (Request::pause(group), "vv|sync"),
         ] {
             assert_eq!(Request::name_of(&request.command()), Some(name));
+        }
+    }
+
+    #[test]
+    fn the_default_differs_from_one_copy_only_in_a_field_that_the_previous_release_ignores() {
+        let builders: [fn(Acknowledge) -> Encoded; 3] = [
+            |acknowledge| Request::put(b"k", b"v", None, acknowledge),
+            |acknowledge| Request::delete(b"k", None, acknowledge),
+            |acknowledge| Request::delta(b"k", 1, acknowledge),
+        ];
+        for build in builders {
+            let (default, one) = (build(Acknowledge::default()), build(Acknowledge::Copies(1)));
+            assert!(matches!(Verb::of(&default.command()), Some(Verb::Write(_, _, Acknowledge::SecondCopy))));
+            assert!(matches!(Verb::of(&one.command()), Some(Verb::Write(_, _, Acknowledge::Copies(1)))));
+            assert!(default.command().validate().is_ok());
+            assert_eq!(default.with_time(0).as_bytes(), one.as_bytes());
         }
     }
 }

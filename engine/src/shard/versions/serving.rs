@@ -107,6 +107,9 @@ impl Group {
             }
             Verb::Sync => self.propose(call, Operation::Barrier),
             Verb::Write(edit, context, acknowledge) => {
+                let is_alone =
+                    acknowledge == Acknowledge::SecondCopy && (self.is_paused() || !call.site.reaches_peer());
+                let acknowledge = if is_alone { Acknowledge::Copies(1) } else { acknowledge };
                 let given = context.map(|text| self.read_context(call, &text)).transpose()?;
                 let (change, context) = match edit {
                     Edit::Delete if view.total.is_some() && given.is_some() => return Err(Error::CounterContext),
@@ -170,9 +173,13 @@ impl Group {
         if acknowledge == Acknowledge::Copies(1) {
             return Ok(answer);
         }
+        let stream = self.pending.stream_mut(id).expect("the write was just added");
+        if acknowledge == Acknowledge::SecondCopy && !stream.expects_copy(call.site, call.now) {
+            return Ok(answer);
+        }
         let waiter =
             Waiter { token: call.token, n, acknowledge, deadline: call.deadline(), answer: answer.unwrap_or_default() };
-        self.pending.stream_mut(id).expect("the write was just added").add_waiter(waiter);
+        stream.add_waiter(waiter);
         Ok(None)
     }
 
@@ -187,6 +194,7 @@ impl Group {
                 call.check_waiting(1 + call.site.peers().count(), need.into())?;
             }
             Acknowledge::Commit => call.check_quorum()?,
+            Acknowledge::SecondCopy => call.check_waiters()?,
         }
         if self.is_paused() { Err(Error::Paused) } else { Ok(()) }
     }
@@ -258,6 +266,10 @@ impl Call<'_> {
         if have < need {
             return Err(Error::NoQuorum { have, need });
         }
+        self.check_waiters()
+    }
+
+    fn check_waiters(&self) -> Result<(), Error> {
         if self.node.waiting >= self.site.settings.waiters_max { Err(too_many_waiters()) } else { Ok(()) }
     }
 

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use super::message::{Ack, Batch};
-use super::{Acknowledge, Error};
+use super::{Acknowledge, Error, Site};
 use crate::base::ids::{Epoch, ReplicaId, Slot};
 use crate::base::time::Instant;
 use crate::group::output::Token;
@@ -54,6 +54,8 @@ pub(super) struct Stream {
     /// The last write that this replica has appended as the leader of that epoch.
     appended: (Epoch, u64),
     waiters: Vec<Waiter>,
+    /// While reachable peers owe a second copy: the last write that any has acknowledged, and since when that is so.
+    owed: Option<(u64, Instant)>,
 }
 
 #[derive(Debug)]
@@ -92,7 +94,7 @@ impl Stream {
 
     pub(super) fn new() -> Self {
         let (writes, peers, waiters) = Default::default();
-        Self { writes, last: 0, encoded_bytes: 0, peers, appended: (Epoch(0), 0), waiters }
+        Self { writes, last: 0, encoded_bytes: 0, peers, appended: (Epoch(0), 0), waiters, owed: None }
     }
 
     pub(super) fn push(&mut self, arrival: u64, write: Write) {
@@ -133,22 +135,35 @@ impl Stream {
         self.waiters.iter().map(|waiter| waiter.token)
     }
 
+    /// Whether a second copy is worth waiting for. It also starts, restarts or stops the time that the peers have for it.
+    ///
+    /// A peer can be reachable and take nothing, for example if it lacks logged writes and has no leader to get them from. So
+    /// the stream goes on alone after half a request timeout without progress, and until there is some.
+    pub(super) fn expects_copy(&mut self, site: &Site<'_>, now: Instant) -> bool {
+        let is_reachable = site.reaches_peer();
+        let acked = self.peers.iter().map(|progress| progress.acked).max().unwrap_or(0);
+        let since = self.owed.filter(|(before, _)| *before == acked).map_or(now, |(_, since)| since);
+        self.owed = (is_reachable && acked < self.last).then_some((acked, since));
+        is_reachable && now.since(since) < site.settings.request_timeout / 2
+    }
+
     /// Removes the waiters whose outcome is known.
     pub(super) fn take_decided(
         &mut self,
         logged: Logged,
-        write_quorum: usize,
+        site: &Site<'_>,
         now: Instant,
         mut reply: impl FnMut(Token, Result<Vec<u8>, Error>),
     ) {
+        let is_alone = self.owed.is_some() && !self.expects_copy(site, now);
         self.waiters.retain_mut(|waiter| {
             let is_committed = matches!(logged, Logged::Through(n) if n >= waiter.n);
             let holders = 1 + self.peers.iter().filter(|progress| progress.acked >= waiter.n).count();
+            let copies = holders.max(if is_committed { site.update.active.write_quorum } else { 0 });
             let is_done = match waiter.acknowledge {
                 Acknowledge::Commit => is_committed,
-                Acknowledge::Copies(need) => {
-                    usize::from(need) <= holders.max(if is_committed { write_quorum } else { 0 })
-                }
+                Acknowledge::Copies(need) => copies >= usize::from(need),
+                Acknowledge::SecondCopy => copies >= 2 || is_alone,
             };
             // A retirement may have skipped the write, whichever replicas held it.
             if logged == Logged::Retired || (!is_done && waiter.deadline <= now) {

@@ -14,7 +14,7 @@ use super::{Client, RequestError, Value};
 /// use quorate_engine::versions::Acknowledge;
 ///
 /// let mut client = Client::connect(ClientOptions::default())?;
-/// let vector = client.vv_delta(b"stock:1", -30, Acknowledge::Copies(1))?;
+/// let vector = client.vv_delta(b"stock:1", -30, Acknowledge::default())?;
 /// println!("{vector}: {:?}", client.vv_get(b"stock:1")?.value());
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```

@@ -119,7 +119,7 @@ impl Warehouses {
         let (total, counts) = self.ledger.entry(key.to_owned()).or_insert_with(|| (0, vec![0; self.clients.len()]));
         *total += amount;
         counts[node] += 1;
-        Ok(self.clients[node].vv_delta(key.as_bytes(), amount, Acknowledge::Copies(1))?)
+        Ok(self.clients[node].vv_delta(key.as_bytes(), amount, Acknowledge::default())?)
     }
 
     fn show(&mut self, heading: &str) -> anyhow::Result<()> {

@@ -99,12 +99,14 @@ impl Workload {
     }
 
     fn is_durable(&self, write: &Written, loss_gen: LossGen) -> bool {
-        let has_survivor = match write.acknowledge {
-            Acknowledge::Commit => true,
-            Acknowledge::Copies(copies) => {
-                self.processes[&write.origin.node] == write.origin || self.restarts - write.restarts < copies.into()
-            }
+        let copies = match write.acknowledge {
+            Acknowledge::Commit => usize::MAX,
+            Acknowledge::Copies(copies) => copies.into(),
+            // The answer does not say whether its node went on alone.
+            Acknowledge::SecondCopy => 1,
         };
+        let has_survivor =
+            self.processes[&write.origin.node] == write.origin || self.restarts - write.restarts < copies;
         write.outcome == Some(Ok(())) && write.loss_gen == loss_gen && has_survivor
     }
 
