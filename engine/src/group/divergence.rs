@@ -29,7 +29,7 @@
 //! # When repair is impossible
 //! Repair may be disabled, there may be no core to choose another leader, or no majority may agree ([`Stuck`]). The
 //! replica then refuses requests with an explanation until an operator restarts its node. If no majority agrees, the
-//! operator must kill the corrupt node: a clean stop would save its state.
+//! operator must also delete the saved data of the corrupt node, which has its state.
 //!
 //! # Time and units
 //! The replica's monotonic clock. It notifies its leader again after
