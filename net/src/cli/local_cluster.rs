@@ -622,7 +622,7 @@ impl Drop for LocalNode {
     fn drop(&mut self) {
         self.child.kill();
         if self.log_dir.is_dir() {
-            drop(WalDir::open(&self.log_dir));
+            drop(WalDir::free_rings(&self.log_dir));
         }
     }
 }

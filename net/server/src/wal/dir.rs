@@ -68,9 +68,7 @@ impl WalDir {
 
     /// Locks the directory of any stopped node, and returns its logs.
     pub fn open(path: &Path) -> Result<(Self, Found), LoadError> {
-        let mut dir = Self { path: path.to_owned(), lock: None, rings: None };
-        let manifest = dir.lock().map_err(WalError::from).and_then(|()| manifest::load(path));
-        let mut manifest = manifest.map_err(|error| LoadError::new(path, path, &error))?;
+        let (dir, mut manifest) = Self::lock_stopped(path)?;
         // The logs may be damaged or read-only. They then count as incomplete, and the caller reads what it can.
         let _ = rings::drain(path, &mut manifest);
         Ok((dir, Found { path: path.to_owned(), manifest, is_damaged: Arc::default(), superseded: Vec::new() }))
@@ -111,13 +109,31 @@ impl WalDir {
             let remedy = format!("correct the configuration, or delete {} and restore again", self.path.display());
             return Err(LoadError { path, problem, remedy });
         }
+        self.drain_rings(&mut manifest)?;
+        Ok(Some(Found { path: self.path.clone(), manifest, is_damaged: Arc::default(), superseded: Vec::new() }))
+    }
+
+    /// Completes the logs of a killed node from their rings, and frees those.
+    pub fn free_rings(path: &Path) -> Result<(), LoadError> {
+        let (dir, mut manifest) = Self::lock_stopped(path)?;
+        dir.drain_rings(&mut manifest)
+    }
+
+    fn lock_stopped(path: &Path) -> Result<(Self, Manifest), LoadError> {
+        let mut dir = Self { path: path.to_owned(), lock: None, rings: None };
+        let manifest = dir.lock().map_err(WalError::from).and_then(|()| manifest::load(path));
+        Ok((dir, manifest.map_err(|error| LoadError::new(path, path, &error))?))
+    }
+
+    fn drain_rings(&self, manifest: &mut Manifest) -> Result<(), LoadError> {
         let rings = manifest.rings.clone();
-        rings::drain(&self.path, &mut manifest).map_err(|(file, error)| LoadError::new(&self.path, &file, &error))?;
+        rings::drain(&self.path, manifest).map_err(|(file, error)| LoadError::new(&self.path, &file, &error))?;
         if let Some(drained) = rings.filter(|_| manifest.rings.is_none()) {
-            manifest::store(&self.path, &manifest).map_err(|error| LoadError::new(&self.path, &path, &error.into()))?;
+            let stored = manifest::store(&self.path, manifest);
+            stored.map_err(|error| LoadError::new(&self.path, &self.path.join(manifest::NAME), &error.into()))?;
             rings::remove_if_unused(Path::new(&drained));
         }
-        Ok(Some(Found { path: self.path.clone(), manifest, is_damaged: Arc::default(), superseded: Vec::new() }))
+        Ok(())
     }
 
     /// Creates the rings of this process, after [`WalDir::find`]. Without them, acknowledgements wait for the disk.
