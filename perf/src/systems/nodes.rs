@@ -297,6 +297,17 @@ impl Nodes {
         })
     }
 
+    /// Whether every group serves with all nodes as members, none of which is lost or catching up.
+    pub(crate) fn is_whole(&self) -> Result<bool> {
+        let ask = |id: u16| Ok(ask_node(&mut connect(&self.resp(id))?)?);
+        let reports = (1..=self.running_count()).map(ask).collect::<Result<Vec<_>>>()?;
+        let is_whole = |group: &&GroupEntry| {
+            let is_even = group.learners.is_empty() && group.lost.is_empty() && group.catching_up.is_empty();
+            group.is_serving() && group.members.len() == self.processes.len() && is_even
+        };
+        Ok(reports.iter().flat_map(|report| &report.groups).filter(is_whole).count() == reports[0].groups.len())
+    }
+
     /// Waits until all core nodes have applied the same entries and follow the same leader. Returns their status.
     ///
     /// # Errors

@@ -7,14 +7,12 @@ use std::thread::sleep;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use quorate::cli::events;
 use quorate::cli::resp_client::{Asker, Reply};
 
 use super::orders;
 use crate::benchmarks::disturb::feed::{Feed, Figures};
 use crate::benchmarks::disturb::servers::{ask, ask_json, info, poll};
 use crate::benchmarks::disturb::turns::Reading;
-use crate::benchmarks::rejoin::wait_rejoined;
 use crate::clients::resp::encode;
 use crate::systems::nodes::{CORE_NODES, Nodes, Options};
 use crate::systems::process::{Process, Program, TempFolder};
@@ -39,8 +37,6 @@ pub(super) struct Exchange {
     best_rate: f64,
     /// The leader's processor time per order, in the last burst.
     order_ns: f64,
-    /// The groups that the killed node must rejoin, and the first event that can be about that.
-    absent: Option<(usize, u64)>,
 }
 
 /// What the feed and the nodes went through during one event.
@@ -75,7 +71,6 @@ impl Exchange {
             rate,
             best_rate: 0.0,
             order_ns: 0.0,
-            absent: None,
         };
         exchange.send(resting, orders::resting)?;
         ask(&mut asker, &format!("MACHINE.JOURNAL {key} {key}:journal MAXLEN 2000000"))?;
@@ -151,8 +146,7 @@ impl Exchange {
             let began = Instant::now();
             it.nodes.kill_last();
             eprintln!("  the killed leader took {:.0?} to exit", began.elapsed());
-            it.absent = Some((it.nodes.wait_taken_over()?, events::skip(&mut it.nodes.connect(1)?, 1)?));
-            Ok(())
+            it.nodes.wait_taken_over().map(drop)
         })?;
         let place = ask_json(&mut self.nodes.connect(1)?, &format!("PARTITION OF {} JSON", self.key))?;
         self.leader = place["leader"].as_u64().context("the book has no leader")?.try_into()?;
@@ -161,9 +155,9 @@ impl Exchange {
     }
 
     pub(super) fn rejoin(&mut self) -> Result<()> {
-        let (group_count, next_event) = self.absent.take().context("no node is absent")?;
         self.nodes.start_killed()?;
-        wait_rejoined(&mut self.nodes.connect(self.leader)?, next_event, group_count)
+        // It keeps its incarnation, so the core has no event for the groups in which it has only followed.
+        poll("the killed node's return", || Ok(self.nodes.is_whole().unwrap_or(false)))
     }
 
     /// Has orders expire at one time, beside `SET`s in the book's slot. Also returns the leader's processor time meanwhile.
