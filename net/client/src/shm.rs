@@ -6,16 +6,15 @@
 //!
 //! # Bounds
 //! The memory has a fixed size and is sealed against shrinking, so no access to it can fault.
-#![expect(unsafe_code, reason = "maps memory")]
+#![expect(unsafe_code, reason = "views mapped memory as atomics")]
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read as _};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::ptr::NonNull;
 use std::sync::atomic::AtomicU64;
 
-use nix::libc;
+use memmap2::{MmapOptions, MmapRaw};
 use quorate_engine::ids::CpuId;
 use quorate_engine::sync::pipe::{Damaged, HEADER_WORDS, Reader, Transfer, Writer};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, SendAncillaryBuffer, SendAncillaryMessage};
@@ -156,35 +155,20 @@ fn invalid(text: &str) -> io::Error {
 
 /// A shared mapping of a file that cannot shrink.
 #[derive(Debug)]
-struct Mapping(NonNull<[AtomicU64]>);
-
-// SAFETY: it owns the mapping, which any thread may use and unmap.
-unsafe impl Send for Mapping {}
-// SAFETY: it gives out only shared references to atomics.
-unsafe impl Sync for Mapping {}
+struct Mapping(MmapRaw);
 
 impl Mapping {
     fn new(file: &OwnedFd, len: usize) -> io::Result<Self> {
-        let access = libc::PROT_READ | libc::PROT_WRITE;
-        // SAFETY: without an address, the kernel chooses a range that nothing else uses.
-        let start = unsafe { libc::mmap(std::ptr::null_mut(), len, access, libc::MAP_SHARED, file.as_raw_fd(), 0) };
-        let start = NonNull::new(start).filter(|_| start != libc::MAP_FAILED).ok_or_else(io::Error::last_os_error)?;
-        Ok(Self(NonNull::slice_from_raw_parts(start.cast(), len / size_of::<AtomicU64>())))
+        MmapOptions::new().len(len).map_raw(file).map(Self)
     }
 
     #[inline]
     fn half(&self, index: usize) -> &[AtomicU64] {
-        // SAFETY: the range is page-aligned, and mapped and backed by the sealed file until `drop`. Every bit pattern is a valid
-        // atomic, and this process accesses it only atomically.
-        let words = unsafe { self.0.as_ref() };
-        &words[index * words.len() / 2..][..words.len() / 2]
-    }
-}
-
-impl Drop for Mapping {
-    fn drop(&mut self) {
-        // SAFETY: this is the range that `new` has mapped, and no reference to it outlives `self`.
-        unsafe { libc::munmap(self.0.as_ptr().cast(), self.0.len() * size_of::<AtomicU64>()) };
+        let len = self.0.len() / size_of::<AtomicU64>();
+        // SAFETY: the range is page-aligned, and mapped and backed by the sealed file as long as `self` lives. Every bit pattern is a
+        // valid atomic, and this process accesses it only atomically.
+        let words: &[AtomicU64] = unsafe { std::slice::from_raw_parts(self.0.as_ptr().cast(), len) };
+        &words[index * len / 2..][..len / 2]
     }
 }
 
