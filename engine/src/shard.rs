@@ -437,6 +437,11 @@ impl<O: Copy> Shard<O> {
         self.recorder = Some(Recorder::start((&mut self.engine, &mut self.versions), (ring, limits), log));
     }
 
+    /// Returns the ring of the log that it records, if that has one.
+    pub fn ring_mut(&mut self) -> Option<&mut Ring> {
+        self.recorder.as_mut()?.ring_mut()
+    }
+
     /// Takes back a batch that is on disk.
     pub fn handle_synced(&mut self, now: Instant, batch: Batch) {
         self.risk(Intact::Nothing, |shard| {

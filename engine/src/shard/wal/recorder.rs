@@ -245,6 +245,10 @@ impl Recorder {
         }
     }
 
+    pub(crate) fn ring_mut(&mut self) -> Option<&mut Ring> {
+        self.ring.as_mut()
+    }
+
     /// Schedules a checkpoint of each group whose log needs an old version of a state machine that its instances have left.
     pub(crate) fn release_machine_versions(&mut self, engine: &Engine) {
         self.schedule(engine, |group| group.instances().has_obsolete_version(engine.machine_versions()));

@@ -39,6 +39,7 @@ const CONTENT: [usize; 2] = [4, 6];
 /// What the first batch of a process follows. That batch is not in the ring, and nothing is acknowledged until it is synced.
 const ANY: u64 = 0;
 const NOWHERE: u64 = u64::MAX;
+const COPY_BYTES: usize = 4096;
 
 /// Memory that the next process finds as this one has left it.
 pub trait Mapping: Debug + Send {
@@ -63,6 +64,7 @@ pub struct Ring {
     capacity: usize,
     len: usize,
     checksum: u32,
+    is_suspended: bool,
 }
 
 impl Ring {
@@ -73,12 +75,40 @@ impl Ring {
     #[must_use]
     pub fn new(mapping: Box<dyn Mapping>) -> Self {
         let half_bytes = half_bytes(&*mapping).expect("a mapping has room for the header");
-        let mut ring = Self { mapping, half_bytes, half: 0, capacity: 0, len: 0, checksum: 0 };
+        let mut ring = Self { mapping, half_bytes, half: 0, capacity: 0, len: 0, checksum: 0, is_suspended: false };
         ring.store(DRAINED, NOWHERE);
         ring.store(FOLLOWS[0], NOWHERE);
         ring.begin_half(ANY);
         ring.store(0, FORMAT);
         ring
+    }
+
+    /// Takes no more records until it is [moved](Ring::move_to), because the next process would not find its mapping.
+    pub fn suspend(&mut self) {
+        (self.is_suspended, self.capacity) = (true, 0);
+    }
+
+    /// Continues in a mapping of zeros, which is a valid ring only once it has all of this one.
+    ///
+    /// # Panics
+    /// If that mapping has another length.
+    pub fn move_to(&mut self, mut mapping: Box<dyn Mapping>) {
+        assert_eq!(mapping.len_bytes(), self.mapping.len_bytes());
+        let mut buffer = [0; COPY_BYTES];
+        let mut copy = |start: usize, len: usize| {
+            for done in (0..len).step_by(COPY_BYTES) {
+                let bytes = &mut buffer[..COPY_BYTES.min(len - done)];
+                self.mapping.read(start + done, bytes);
+                mapping.write(start + done, bytes);
+            }
+        };
+        copy(size_of::<u64>(), HEADER_BYTES - size_of::<u64>());
+        for (half, content) in CONTENT.into_iter().enumerate() {
+            let len = usize::try_from(load_word(&*self.mapping, content) >> 32).unwrap_or(usize::MAX);
+            copy(HEADER_BYTES + half * self.half_bytes, len.min(self.half_bytes));
+        }
+        (self.mapping, self.is_suspended) = (mapping, false);
+        self.store(0, FORMAT);
     }
 
     /// Returns how many bytes of records it takes of the batch that is being collected.
@@ -102,7 +132,7 @@ impl Ring {
     /// Takes the other half for the next batch. The last one has records, and is about to be written up to `end`.
     pub(crate) fn on_sealed(&mut self, end: End) {
         self.begin_half(position(end));
-        self.capacity = self.half_bytes;
+        self.capacity = if self.is_suspended { 0 } else { self.half_bytes };
     }
 
     /// Drops the batch that was sealed last, because it is on the disk.
@@ -145,11 +175,7 @@ pub(crate) fn drain(mapping: &mut dyn Mapping, disk: &mut impl Disk) -> Result<b
 /// Returns the records that follow the batch `last`, or `None` if the ring is damaged or follows another one.
 fn read_after(mapping: &dyn Mapping, last: Option<Written>, tail: Tail) -> Option<Batch> {
     let half_bytes = half_bytes(mapping)?;
-    let load = |word: usize| {
-        let mut bytes = [0; size_of::<u64>()];
-        mapping.read(word * size_of::<u64>(), &mut bytes);
-        u64::from_ne_bytes(bytes)
-    };
+    let load = |word: usize| load_word(mapping, word);
     let records_of = |half: usize| {
         let content = load(CONTENT[half]);
         let mut records = vec![0; usize::try_from(content >> 32).ok().filter(|len| *len <= half_bytes)?];
@@ -176,6 +202,12 @@ fn read_after(mapping: &dyn Mapping, last: Option<Written>, tail: Tail) -> Optio
         batch.extend(&records_of(*half)?);
     }
     Some(batch)
+}
+
+fn load_word(mapping: &dyn Mapping, word: usize) -> u64 {
+    let mut bytes = [0; size_of::<u64>()];
+    mapping.read(word * size_of::<u64>(), &mut bytes);
+    u64::from_ne_bytes(bytes)
 }
 
 /// A half states its length in 32 bits.

@@ -116,6 +116,46 @@ fn no_death_loses_what_was_acknowledged() {
 }
 
 #[test]
+fn a_moved_ring_has_all_that_was_acknowledged_or_is_refused() {
+    for seed in 0..200 {
+        let (mut rng, mut process) = (Rng::with_seed(seed), Process::serving());
+        (0..rng.u32(..20)).for_each(|_| process.step(&mut rng));
+        process.mapping = MemoryMapping::new(HEADER_BYTES + 2 * HALF_BYTES);
+        process.mapping.die_after(rng.u32(..30));
+        process.ring.move_to(Box::new(process.mapping.clone()));
+        let is_moved = !process.mapping.has_died();
+        while !process.mapping.has_died() {
+            process.step(&mut rng);
+        }
+        assert_eq!(drain(&mut process.mapping.reopened(), &mut process.disk).unwrap(), is_moved, "seed {seed}");
+        let found = content(&mut process.disk);
+        assert!(process.stream.starts_with(&found), "seed {seed}");
+        assert!(!is_moved || found.len() >= process.acknowledged_len, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_suspended_ring_takes_nothing_until_it_is_moved() {
+    let mut process = Process::serving();
+    process.record(b"a");
+    process.ring.suspend();
+    for _ in 0..2 {
+        process.record(b"b");
+        assert_eq!(process.acknowledged_len, process.stream.len() - 1);
+        process.seal();
+        process.sync();
+    }
+    process.mapping = MemoryMapping::new(HEADER_BYTES + 2 * HALF_BYTES);
+    process.ring.move_to(Box::new(process.mapping.clone()));
+    process.record(b"c");
+    process.seal();
+    process.sync();
+    process.record(b"d");
+    assert!(drain(&mut process.mapping, &mut process.disk).unwrap());
+    assert_eq!(content(&mut process.disk), b"\x01abbcd");
+}
+
+#[test]
 fn an_older_copy_of_the_files_is_refused_and_left_alone() {
     let mut process = Process::serving();
     let mut copy = process.disk.clone();
