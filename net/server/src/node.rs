@@ -324,9 +324,7 @@ impl Node {
             http.as_ref().map(|http| listen_exclusively(&binder, http.address, "listen.http")).transpose()?;
         huge_pages::disable();
         let saved = self.load(birth)?;
-        if let Some(rings) = self.dir.create_rings(&self.facts).map_err(StartError::Ring)? {
-            let _ = self.shared.rings.set(rings);
-        }
+        self.dir.create_rings(&self.facts, &self.shared).map_err(StartError::Ring)?;
         // Before the control thread, which uses up the saved data, and before any client gets an answer.
         on_loaded(self);
         let founds_alone = birth == Birth::Create && self.facts.settings.peers().is_empty() && saved.is_none();

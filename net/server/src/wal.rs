@@ -9,6 +9,7 @@ pub mod dir;
 pub mod disk;
 pub mod manifest;
 mod mapping;
+mod ring_keeper;
 pub(crate) mod rings;
 pub(crate) mod thread;
 

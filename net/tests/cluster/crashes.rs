@@ -189,6 +189,29 @@ fn a_restart_replaces_the_rings_and_a_clean_stop_leaves_none() {
 }
 
 #[test]
+fn rings_that_are_removed_from_a_running_node_are_put_back() {
+    let tmpfs = tempfile::tempdir_in("/dev/shm").unwrap();
+    let ring_dir = tmpfs.path().join("rings");
+    fs::create_dir(&ring_dir).unwrap();
+    let mut cluster = Cluster::start(&one().cpus(&[2]).set_text("node", "ring_dir", ring_dir.to_str().unwrap()));
+    assert_eq!(ask(&cluster, 1, "INCR k"), Reply::Int(1));
+    let (rings, before) = (cluster.node(1).rings().unwrap(), incarnation(&cluster, 1));
+    // Without their parent, they cannot be put back at once.
+    fs::rename(&ring_dir, tmpfs.path().join("gone")).unwrap();
+    wait_for_log(&cluster, 1, "cannot be put back");
+    assert_eq!(ask(&cluster, 1, "INCR k"), Reply::Int(2));
+    fs::create_dir(&ring_dir).unwrap();
+    for cpu in ["0", "1"] {
+        let is_formatted = |bytes: &Vec<u8>| bytes.iter().take(8).any(|byte| *byte != 0);
+        until("the ring is back", || fs::read(rings.join(cpu)).ok().filter(is_formatted));
+    }
+    (3..10).for_each(|count| assert_eq!(ask(&cluster, 1, "INCR k"), Reply::Int(count)));
+    kill_and_resume(&mut cluster, &[1]);
+    assert_eq!(ask(&cluster, 1, "GET k"), Reply::bulk("9"));
+    assert_eq!((incarnation(&cluster, 1), cluster.loss_gen_of_a_reply(1)), (before, 0));
+}
+
+#[test]
 fn a_ring_dir_that_is_not_a_tmpfs_stops_the_start() {
     let mut cluster = Cluster::launch(&one().set_text("node", "ring_dir", "/proc"), &[true]);
     assert_exits(&mut cluster, 1, "node.ring_dir: it is not on a tmpfs; name a writable directory on a tmpfs");

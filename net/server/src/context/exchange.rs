@@ -201,6 +201,7 @@ pub(crate) struct Mail {
     pub(crate) outcomes: Vec<(Token, Outcome)>,
     pub(crate) database: Vec<SinkMessage>,
     pub(crate) has_events: bool,
+    pub(crate) has_ring_change: bool,
     /// The nodes that work through a long turn. This node stands for this CPU.
     pub(crate) long_turns: FlatSet<NodeId>,
     /// Requests for the status of its groups.
@@ -301,6 +302,10 @@ impl Exchange {
 
     pub(crate) fn post_incarnation(&self, replica: ReplicaId) {
         self.post(|mail| mail.replica = Some(replica));
+    }
+
+    pub(crate) fn post_ring_change(&self) {
+        self.post(|mail| mail.has_ring_change = true);
     }
 
     pub(crate) fn post_members(&self, members: &Arc<Members>) {

@@ -64,6 +64,9 @@ impl Cpu {
             // Updates that arrived before registration are applied now.
             groups = shard.table().groups().collect();
         }
+        if mail.has_ring_change || mail.replica.is_some() {
+            follow_ring(shard, front);
+        }
         groups.retain(|group| front.env.own.is_some() && front.env.owns(*group));
         groups.into_iter().for_each(|group| reconfigure(shard, front, group));
         if is_reconfigured {
@@ -88,10 +91,8 @@ impl Cpu {
         for request in mail.feed_requests {
             front.subscriptions.feeds.add_for_thread(&front.env, shard.table(), request);
         }
-        for requester in mail.census {
-            // It may have timed out.
-            let _ = requester.send(self.take_census());
-        }
+        // A requester may have timed out.
+        mail.census.into_iter().for_each(|requester| _ = requester.send(self.take_census()));
         self.shard.retry_parked(&mut self.front);
     }
 
@@ -101,6 +102,13 @@ impl Cpu {
         census.is_quiesced &= !self.has_unwritten();
         census.awaits_clients = stages::awaits_clients(&self.front);
         census
+    }
+}
+
+/// Moves or suspends the ring if its file has been removed. The shard has its ring only once it has an incarnation.
+fn follow_ring(shard: &mut Shard, front: &Front) {
+    if let Some((rings, ring)) = front.env.shared.rings.get().zip(shard.ring_mut()) {
+        rings.apply_change(front.env.id, ring);
     }
 }
 

@@ -20,9 +20,10 @@ use quorate_engine::wal::{Heir, Mode, Recorder, Recovery, Tail, WalError};
 
 use super::disk::{EXTENSION, FileDisk, prefix_of, sync_dir};
 use super::manifest::{self, Manifest};
+use super::ring_keeper::RingKeeper;
 use super::rings::{self, RingDir};
+use crate::context::Shared;
 use crate::context::facts::Facts;
-use crate::context::rings::Rings;
 use crate::io::{clock, private_file};
 
 const REJECTED: &str = "manifest.rejected";
@@ -42,7 +43,7 @@ pub struct LoadError {
 pub struct WalDir {
     path: PathBuf,
     lock: Option<File>,
-    rings: Option<RingDir>,
+    rings: Option<RingKeeper>,
 }
 
 /// The logs that an earlier process has left.
@@ -140,33 +141,50 @@ impl WalDir {
     ///
     /// # Errors
     /// `node.ring_dir` is set, and cannot hold them.
-    pub(crate) fn create_rings(&mut self, facts: &Facts) -> io::Result<Option<Rings>> {
+    pub(crate) fn create_rings(&mut self, facts: &Facts, shared: &Arc<Shared>) -> io::Result<()> {
         if facts.settings.wal_mode() != Some(Mode::Async) {
-            return Ok(None);
+            return Ok(());
         }
         let chosen = facts.settings.ring_dir();
         let parent = chosen.unwrap_or(Path::new(rings::DEFAULT_DIR));
-        let (dir, rings) = match RingDir::create(parent, &self.path, facts.cpu_count, facts.ring_bytes()) {
+        let (is_short_lived, wanted_bytes) =
+            (chosen.is_none() && rings::is_default_dir_short_lived(), facts.ring_bytes());
+        // Waiting for the disk is safer than a ring that ends with its process, so such a ring is not made to fit.
+        let ring_bytes = if is_short_lived {
+            wanted_bytes
+        } else {
+            rings::fit(rings::free_bytes(parent), facts.cpu_count, wanted_bytes)
+        };
+        let (dir, rings) = match RingDir::create(parent, &self.path, facts.cpu_count, ring_bytes) {
             Ok(created) => created,
             Err(error) if chosen.is_some() => return Err(error),
             Err(error) => {
                 tracing::warn!(
                     path = rings::DEFAULT_DIR,
                     %error,
-                    bytes = usize::from(facts.cpu_count) * facts.ring_bytes(),
-                    "cannot create the ring of the write-ahead log, so every write waits for the disk; set node.ring_dir to a tmpfs with room"
+                    bytes = usize::from(facts.cpu_count) * ring_bytes,
+                    "cannot create the ring of the write-ahead log, so every write waits for the disk as in sync mode; set node.ring_dir to a tmpfs with room"
                 );
-                return Ok(None);
+                return Ok(());
             }
         };
-        if chosen.is_none() && rings::is_default_dir_short_lived() {
+        if ring_bytes < wanted_bytes {
+            tracing::info!(
+                path = %parent.display(),
+                ring_bytes,
+                wanted_bytes,
+                "the tmpfs has little room, so each thread's ring is smaller, and bursts of writes may wait for the disk"
+            );
+        }
+        if is_short_lived {
             tracing::warn!(
                 "the ring of the write-ahead log ends with this container, so a crash of all nodes would lose their last writes; \
                  set node.ring_dir to a tmpfs that outlives it"
             );
         }
-        self.rings = Some(dir);
-        Ok(Some(rings))
+        let _ = shared.rings.set(rings);
+        self.rings = Some(RingKeeper::start(dir, Arc::clone(shared))?);
+        Ok(())
     }
 
     /// Creates the directory, and keeps other processes out of it until this one ends.

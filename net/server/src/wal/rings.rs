@@ -6,14 +6,14 @@
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_engine::control::state::Saved;
-use quorate_engine::wal::{Ring, WalError, drain_ring};
-use rustix::fs::{FallocateFlags, fallocate, statfs};
+use quorate_engine::wal::{Mapping, Ring, WalError, drain_ring};
+use rustix::fs::{FallocateFlags, fallocate, statfs, statvfs};
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +27,8 @@ use crate::io::random::random_id;
 pub(crate) const DEFAULT_DIR: &str = "/dev/shm";
 const PREFIX: &str = "quorate-ring-";
 const OWNER: &str = "owner";
+/// With less, each batch of a checkpoint would make acknowledgements wait for the disk.
+const RING_BYTES_MIN: usize = 1 << 20;
 /// A process that has just died, or one that sweeps, holds the lock only for a moment.
 const LOCK_ATTEMPTS: u32 = 100;
 const LOCK_RETRY_EVERY: Duration = Duration::from_millis(10);
@@ -35,11 +37,18 @@ const LOCK_RETRY_EVERY: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub(crate) struct RingDir {
     path: PathBuf,
-    owner: File,
+    /// The user who owns the directory above it. If that is removed, another user could make one of its name.
+    parent_user: u32,
+    owner: Owner,
+    count: u16,
+    ring_bytes: usize,
+    lock: Option<File>,
+    /// Each file, with its device and inode.
+    files: Vec<(PathBuf, (u64, u64))>,
 }
 
 /// Where a log is.
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Owner {
     path: OsString,
     /// The device and inode of that directory, and of each above it.
@@ -56,30 +65,73 @@ impl RingDir {
         sweep(&parent);
         let path = parent.join(format!("{PREFIX}{:016x}", random_id()?));
         let name = path.to_str().ok_or_else(|| io::Error::other("its path is not UTF-8"))?.to_owned();
-        let owner = Owner::of(log_dir)?;
-        DirBuilder::new().mode(0o700).create(&path)?;
-        let created = Self::fill(&path, &owner, count, ring_bytes).inspect_err(|_| drop(fs::remove_dir_all(&path)));
-        let (owner, rings) = created?;
-        Ok((Self { path, owner }, Rings::new(name, rings)))
+        let (parent_user, owner) = (fs::metadata(&parent)?.uid(), Owner::of(log_dir)?);
+        let mut dir = Self { path, parent_user, owner, count, ring_bytes, lock: None, files: Vec::new() };
+        let rings = dir.create_files()?.into_iter().map(Ring::new).collect();
+        Ok((dir, Rings::new(name, rings)))
     }
 
-    fn fill(path: &Path, owner: &Owner, count: u16, ring_bytes: usize) -> io::Result<(File, Vec<Ring>)> {
-        // A sweep leaves an empty file alone, and a locked one.
-        let lock = private_file::open(&path.join(OWNER))?;
-        lock.lock()?;
-        fs::write(path.join(OWNER), crate::json::to_vec(owner))?;
-        let create = |cpu: u16| {
-            let file = private_file::open(&path.join(cpu.to_string()))?;
-            fallocate(&file, FallocateFlags::empty(), 0, ring_bytes as u64)?;
-            Ok(Ring::new(Box::new(FileMapping::new(&file)?)))
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(super) fn count(&self) -> u16 {
+        self.count
+    }
+
+    /// Whether the next process would find the files that this one has mapped.
+    pub(super) fn is_intact(&self) -> bool {
+        self.files.iter().all(|(path, expected)| identity(path).is_ok_and(|found| found == *expected))
+    }
+
+    /// Replaces all files by new ones, under the name that the manifest has. Returns the zeroed mapping of each CPU.
+    pub(super) fn recreate(&mut self) -> io::Result<Vec<Box<dyn Mapping>>> {
+        let parent = self.path.parent().expect("it was joined to one");
+        if !(is_dir_of(parent, self.parent_user)? && is_tmpfs(parent)?) {
+            return Err(io::Error::other("node.ring_dir has another owner now, or is not on a tmpfs"));
+        }
+        // A failed attempt would fill the tmpfs for a moment.
+        if free_bytes(parent) / usize::from(self.count.max(1)) < self.ring_bytes {
+            return Err(ErrorKind::StorageFull.into());
+        }
+        if is_dir_of(&self.path, geteuid().as_raw()).unwrap_or(false) {
+            fs::remove_dir_all(&self.path)?;
+        }
+        self.create_files()
+    }
+
+    fn create_files(&mut self) -> io::Result<Vec<Box<dyn Mapping>>> {
+        DirBuilder::new().mode(0o700).create(&self.path)?;
+        self.fill().inspect_err(|_| drop(fs::remove_dir_all(&self.path)))
+    }
+
+    fn fill(&mut self) -> io::Result<Vec<Box<dyn Mapping>>> {
+        let mut files = Vec::new();
+        let mut open = |name: &str| -> io::Result<File> {
+            let path = self.path.join(name);
+            let file = private_file::open(&path)?;
+            let metadata = file.metadata()?;
+            files.push((path, (metadata.dev(), metadata.ino())));
+            Ok(file)
         };
-        Ok((lock, (0..count).map(create).collect::<io::Result<_>>()?))
+        // A sweep leaves an empty file alone, and a locked one.
+        let mut lock = open(OWNER)?;
+        lock.lock()?;
+        lock.write_all(&crate::json::to_vec(&self.owner))?;
+        let mut mappings: Vec<Box<dyn Mapping>> = Vec::new();
+        for cpu in 0..self.count {
+            let file = open(&cpu.to_string())?;
+            fallocate(&file, FallocateFlags::empty(), 0, self.ring_bytes as u64)?;
+            mappings.push(Box::new(FileMapping::new(&file)?));
+        }
+        (self.lock, self.files) = (Some(lock), files);
+        Ok(mappings)
     }
 }
 
 impl Drop for RingDir {
     fn drop(&mut self) {
-        let _ = self.owner.unlock();
+        let _ = self.lock.as_ref().map(File::unlock);
         remove_if_unused(&self.path);
     }
 }
@@ -142,6 +194,18 @@ pub(super) fn drain(log_dir: &Path, manifest: &mut Manifest) -> Result<(), (Path
     }
     (manifest.saved, manifest.rings) = (Saved::Acknowledged, None);
     Ok(())
+}
+
+/// Returns the size of each of `count` rings. If they can, they leave half of `free_bytes`, which their replacements would need.
+pub(super) fn fit(free_bytes: usize, count: u16, wanted_bytes: usize) -> usize {
+    let share = free_bytes / 2 / usize::from(count.max(1));
+    (share - share % RING_BYTES_MIN).max(RING_BYTES_MIN).min(wanted_bytes)
+}
+
+/// Returns the room in a tmpfs, or `usize::MAX` if it has no limit or cannot be asked.
+pub(super) fn free_bytes(path: &Path) -> usize {
+    let limited = statvfs(path).ok().filter(|tmpfs| tmpfs.f_blocks > 0);
+    limited.and_then(|tmpfs| usize::try_from(tmpfs.f_bavail.saturating_mul(tmpfs.f_frsize)).ok()).unwrap_or(usize::MAX)
 }
 
 /// Whether [`DEFAULT_DIR`] is that of a container, which gets a new one at each start. That of a pod outlives its containers.
@@ -213,7 +277,7 @@ mod tests {
     fn killed(parent: &Path) -> (tempfile::TempDir, PathBuf) {
         let log_dir = tempfile::tempdir().unwrap();
         let (dir, _) = RingDir::create(parent, log_dir.path(), 2, 4096).unwrap();
-        dir.owner.unlock().unwrap();
+        dir.lock.as_ref().unwrap().unlock().unwrap();
         (log_dir, core::mem::ManuallyDrop::new(dir).path.clone())
     }
 
@@ -233,6 +297,31 @@ mod tests {
         assert_eq!(paths.each_ref().map(|path| path.exists()), [true, true, true, false]);
         drop(running);
         assert!(!paths[0].exists());
+    }
+
+    #[test]
+    fn a_file_that_is_removed_or_replaced_is_noticed_and_created_again() {
+        let (parent, log_dir) = (tempfile::tempdir_in(DEFAULT_DIR).unwrap(), tempfile::tempdir().unwrap());
+        let (mut dir, _rings) = RingDir::create(parent.path(), log_dir.path(), 2, 4096).unwrap();
+        let damages: [fn(&Path) -> io::Result<()>; 4] = [
+            |path| fs::remove_dir_all(path),
+            |path| fs::remove_file(path.join(OWNER)),
+            |path| fs::rename(path.join("0"), path.join("1")).and_then(|()| fs::write(path.join("0"), "")),
+            |path| fs::rename(path, path.with_file_name("moved")),
+        ];
+        for damage in damages {
+            damage(dir.path()).unwrap();
+            assert!(!dir.is_intact());
+            assert_eq!(dir.recreate().unwrap().len(), 2);
+            sweep(parent.path());
+            assert!(dir.is_intact());
+        }
+    }
+
+    #[test]
+    fn rings_shrink_to_half_of_the_free_room_but_not_below_a_minimum() {
+        let mib = |free_mib: usize, count: u16| fit(free_mib << 20, count, 4 << 20) >> 20;
+        assert_eq!([mib(64, 1), mib(64, 8), mib(64, 12), mib(64, 48), mib(0, 1)], [4, 4, 2, 1, 1]);
     }
 
     #[test]
