@@ -25,7 +25,7 @@ use super::sink::Loading;
 use super::sources;
 use super::subscriptions::Subscriptions;
 use super::subscriptions::fan_out::{FanOut, Outlets};
-use super::subscriptions::gaps::Gap;
+use super::subscriptions::gaps::{Gap, Process};
 use crate::io::transport::{Close, CloseReason, ConnId, TransportSettings};
 
 pub(crate) use host::REPLY_SMALL_BYTES;
@@ -170,7 +170,7 @@ impl Front {
     /// Handles another node's notice of lost messages.
     pub(super) fn handle_gap(&mut self, bytes: &[u8]) {
         match Gap::decode(bytes) {
-            Some(gap) if self.env.own == Some(gap.to) => {
+            Some(gap) if Process::own(&self.env).is_some_and(|own| gap.concerns(own)) => {
                 self.subscriptions.channels.disconnect(&mut self.conns, &gap.channels);
                 self.mailboxes.broadcast(RecordKind::Gap, |out| out.extend_from_slice(bytes));
             }

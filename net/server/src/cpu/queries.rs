@@ -23,7 +23,7 @@ use super::origin::{Origin, Shard};
 use super::peers::links::RecordKind;
 use super::sources::{self, FLUSH_SCRIPTS, LOAD_SCRIPT, PAST_FLUSH, PAST_LOAD};
 use super::subscriptions::counts;
-use super::subscriptions::destination::GAP;
+use super::subscriptions::destination::{GAP, INTRODUCTION};
 use super::subscriptions::feeds::{self, Action, Client, SHARED_SEQUENCE, Sharer};
 use crate::context::exchange::CoreRole;
 use crate::io::transport::ConnId;
@@ -104,6 +104,7 @@ pub(super) fn answer_node(
         }
         RELAYED => return log_queries::relay(shard, front, origin, (group, query)),
         GAP => return front.handle_gap(query),
+        INTRODUCTION => return front.subscriptions.fan_out.handle_introduction(&front.env, query),
         KILL_SCRIPTS => {
             AnswerSink::into(&mut answer).count(front.env.shared.killable_scripts.kill_all());
             Ok(())

@@ -15,6 +15,7 @@ use crate::cpu::env::Env;
 use crate::cpu::front::Front;
 use crate::cpu::origin::Shard;
 use crate::cpu::peers::Greeted;
+use crate::cpu::subscriptions::fan_out::FanOut;
 use crate::io::transport::{Close, ConnId};
 
 /// Handles a frame of the handshake. Returns the connection's next stage, or `None` to close it.
@@ -61,6 +62,7 @@ pub(super) fn handle(shard: &mut Shard, front: &mut Front, conn: ConnId, frame: 
         // A peer that dialled only to learn this node's CPU count must still receive the greeting.
         conns.outbox.close(old, if old == conn { Close::AfterFlush } else { Close::Now });
     }
+    FanOut::introduce(env, conns, conn);
     front.on_peer_change(shard, change);
     Some(Stage::Peer)
 }

@@ -3,6 +3,9 @@
 //! Messages are not acknowledged or sent again. One is missed if there is no connection or no room on it, and may be if its
 //! connection closes soon after. A [`Gap`] then precedes the next message.
 //!
+//! What one process has missed does not concern the subscribers of the next. The handshake names only the incarnation, which a
+//! restart may keep, so each process introduces itself on every connection.
+//!
 //! # Bounds
 //! Messages wait only in the connections' buffers. There is one lane for each connection that has carried any.
 
@@ -13,7 +16,7 @@ use quorate_client::wire::Publish;
 use quorate_engine::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 
-use super::gaps::{ChannelSet, Gap};
+use super::gaps::{ChannelSet, Gap, Process};
 use crate::cpu::connections::Connections;
 use crate::cpu::env::Env;
 use crate::cpu::frames;
@@ -23,6 +26,8 @@ use crate::io::transport::{ConnId, NODE_SILENCE};
 
 /// The kind of query between nodes that carries a [`Gap`]. It is not answered.
 pub(crate) const GAP: u8 = 8;
+/// The kind that carries its sender's [`Process`], from feature version 7. It is not answered.
+pub(crate) const INTRODUCTION: u8 = 9;
 
 /// A message has arrived if its connection is still open this long after the kernel took it.
 const IN_FLIGHT_MAX: Duration = NODE_SILENCE.saturating_mul(2);
@@ -35,6 +40,8 @@ pub(super) struct Destination {
     node: NodeId,
     /// The last one that was connected.
     incarnation: Option<Incarnation>,
+    /// The [`Process::start`] of its last process that has introduced itself.
+    start: Option<u32>,
     lanes: Vec<Lane>,
     /// What it has not been notified of yet.
     missed: ChannelSet,
@@ -62,7 +69,14 @@ struct Lane {
 
 impl Destination {
     pub(super) fn new(node: NodeId) -> Self {
-        Self { node, incarnation: None, lanes: Vec::new(), missed: ChannelSet::default(), warn_at: Instant(0) }
+        Self {
+            node,
+            incarnation: None,
+            start: None,
+            lanes: Vec::new(),
+            missed: ChannelSet::default(),
+            warn_at: Instant(0),
+        }
     }
 
     /// A new incarnation has none of the subscribers that missed something.
@@ -70,6 +84,15 @@ impl Destination {
         if self.incarnation != Some(incarnation) {
             *self = Self { incarnation: Some(incarnation), ..Self::new(self.node) };
         }
+    }
+
+    /// Nor has a new process. The first introduction may come from the process that has missed something.
+    pub(super) fn on_introduced(&mut self, Process { replica, start }: Process) {
+        if self.start.is_some_and(|known| known != start) {
+            *self = Self::new(self.node);
+        }
+        self.on_connected(replica.incarnation);
+        self.start = Some(start);
     }
 
     pub(super) fn send(&mut self, env: &Env, conns: &mut Connections, path: Option<Path>, publish: &Publish<'_>) {
@@ -92,7 +115,9 @@ impl Destination {
 
     /// Takes over the notice of a node that sends through this one.
     pub(super) fn relay_gap(&mut self, gap: &Gap) {
-        if self.incarnation == Some(gap.to.incarnation) {
+        let Some(incarnation) = self.incarnation else { return };
+        let replica = ReplicaId { node: self.node, incarnation };
+        if gap.concerns(Process { replica, start: self.start.unwrap_or(0) }) {
             self.missed.merge(&gap.channels);
         }
     }
@@ -132,7 +157,8 @@ impl Destination {
             && let Ok(buffer) = conns.outbox.buffer(conn)
         {
             let to = ReplicaId { node: self.node, incarnation };
-            let (gap, value) = (Gap { to, channels: core::mem::take(&mut self.missed) }, &mut Vec::new());
+            let (gap, value) =
+                (Gap { to, channels: core::mem::take(&mut self.missed), start: self.start }, &mut Vec::new());
             frames::encode_message(buffer.as_vec(), GroupId(0), &Shard::query(GAP, &gap.encode(), value));
             // The notice may be lost too.
             self.lane(env.now, conn).recent.merge(&gap.channels);
@@ -191,6 +217,24 @@ impl Burst {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_a_process_has_missed_is_forgotten_when_the_next_one_keeps_the_incarnation() {
+        let replica = ReplicaId { node: NodeId(3), incarnation: Incarnation(7) };
+        let gap = |start| Gap { to: replica, channels: ChannelSet::all(), start };
+        let mut destination = Destination::new(replica.node);
+        destination.on_connected(replica.incarnation);
+        destination.relay_gap(&gap(None));
+        for (start, is_forgotten) in [(0, false), (0, false), (1, true)] {
+            destination.on_introduced(Process { replica, start });
+            destination.on_connected(replica.incarnation);
+            assert_eq!(destination.missed.is_empty(), is_forgotten);
+        }
+        destination.relay_gap(&gap(Some(0)));
+        assert!(destination.missed.is_empty(), "another node has not heard of the restart yet");
+        destination.relay_gap(&gap(Some(1)));
+        assert!(!destination.missed.is_empty());
+    }
 
     #[test]
     fn only_unsent_messages_make_a_burst_heavy_behind_a_busy_log() {

@@ -12,16 +12,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_client::wire::Publish;
+use quorate_engine::feature::UpgradeStage;
 use quorate_engine::flat::FlatMap;
-use quorate_engine::ids::{NodeId, ReplicaId};
+use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 use quorate_engine::topology::Relays;
 
-use super::destination::{Destination, Path};
-use super::gaps::Gap;
+use super::destination::{Destination, INTRODUCTION, Path};
+use super::gaps::{Gap, Process};
 use crate::context::stage::{STARTING_MAX, Stage};
 use crate::cpu::connections::Connections;
 use crate::cpu::env::Env;
+use crate::cpu::frames;
+use crate::cpu::origin::Shard;
 use crate::cpu::peers::Peers;
 use crate::cpu::peers::mailboxes::Mailboxes;
 use crate::io::transport::ConnId;
@@ -36,6 +39,8 @@ pub(crate) struct FanOut {
     released: Option<ConnId>,
     started_at: Option<Instant>,
     is_connected: bool,
+    /// Whether the connections from before the upgrade was finalized have had their introduction.
+    is_introduced: bool,
     review_at: Instant,
 }
 
@@ -51,6 +56,26 @@ pub(crate) struct Outlets<'a> {
 impl FanOut {
     pub(crate) fn on_connected(&mut self, peer: ReplicaId) {
         self.destination(peer.node).on_connected(peer.incarnation);
+    }
+
+    /// Tells the other end of a connection which process this is. Returns whether that was possible.
+    pub(crate) fn introduce(env: &Env, conns: &mut Connections, conn: ConnId) -> bool {
+        let own = Process::own(env).filter(|_| env.shared.upgrade_stage() == UpgradeStage::Finalized);
+        let Some(own) = own else { return false };
+        let Ok(buffer) = conns.outbox.buffer(conn) else { return false };
+        let value = &mut Vec::new();
+        frames::encode_message(buffer.as_vec(), GroupId(0), &Shard::query(INTRODUCTION, &own.encode(), value));
+        true
+    }
+
+    pub(crate) fn handle_introduction(&mut self, env: &Env, bytes: &[u8]) {
+        match Process::decode(bytes) {
+            Some(process) if env.members.contains(process.replica.node) => {
+                self.destination(process.replica.node).on_introduced(process);
+            }
+            Some(_) => {}
+            None => tracing::warn!("another node sent a malformed introduction"),
+        }
     }
 
     pub(crate) fn send(&mut self, outlets: &mut Outlets<'_>, publish: &Publish<'_>) {
@@ -92,7 +117,10 @@ impl FanOut {
     }
 
     pub(crate) fn maintain(&mut self, outlets: &mut Outlets<'_>) {
-        let env = outlets.env;
+        let (env, peers) = (outlets.env, outlets.peers);
+        if !self.is_introduced && env.shared.upgrade_stage() == UpgradeStage::Finalized {
+            self.is_introduced = peers.conns().all(|conn| Self::introduce(env, outlets.conns, conn));
+        }
         if !self.is_connected
             && (env.now.since(*self.started_at.get_or_insert(env.now)) >= STARTING_MAX || outlets.reach_all())
         {

@@ -4,6 +4,8 @@ use quorate_engine::flat::FlatSet;
 use quorate_engine::ids::ReplicaId;
 use serde::{Deserialize, Serialize};
 
+use crate::cpu::env::Env;
+
 /// A set whose names take more than this stands for all channels.
 const BYTES_MAX: usize = 64 << 10;
 /// What a name takes beyond its length.
@@ -14,11 +16,45 @@ const NAME_BYTES: usize = 32;
 pub(crate) struct Gap {
     pub(crate) to: ReplicaId,
     pub(crate) channels: ChannelSet,
+    /// The [`Process::start`] of the receiver, if it has introduced itself. It follows the other fields only then.
+    #[serde(skip)]
+    pub(crate) start: Option<u32>,
 }
 
 impl Gap {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_vec(self).expect("plain data")
+        let mut bytes = postcard::to_vec(self).expect("plain data");
+        bytes.extend(self.start.into_iter().flat_map(u32::to_le_bytes));
+        bytes
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (gap, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        Some(Self { start: rest.first_chunk::<4>().copied().map(u32::from_le_bytes), ..gap })
+    }
+
+    /// Whether this process may be the one that has missed the messages.
+    pub(crate) fn concerns(&self, process: Process) -> bool {
+        self.to == process.replica && self.start.is_none_or(|start| start >= process.start)
+    }
+}
+
+/// One process of a node. Subscribers end with it, while its incarnation may go on. It is part of the protocol between nodes.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Process {
+    pub(crate) replica: ReplicaId,
+    /// Greater than that of the earlier processes of the incarnation.
+    pub(crate) start: u32,
+}
+
+impl Process {
+    /// Returns this process, once it is registered.
+    pub(crate) fn own(env: &Env) -> Option<Self> {
+        Some(Self { replica: env.own?, start: env.shared.wal.get()?.heir.map_or(0, |heir| heir.start) })
+    }
+
+    pub(crate) fn encode(self) -> Vec<u8> {
+        postcard::to_vec(&self).expect("plain data")
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
@@ -94,5 +130,16 @@ mod tests {
         assert_eq!(gap.channels.names(), Some(&[b"goals".to_vec()].into()));
         assert_eq!(gap.encode(), bytes);
         assert!(Gap::decode(&bytes[..5]).is_none());
+    }
+
+    #[test]
+    fn a_notice_for_an_earlier_process_of_the_incarnation_does_not_concern_a_later_one() {
+        let (unnamed, named) = (&b"\x03\x07\x00\x01"[..], &b"\x03\x07\x00\x01\x01\x00\x00\x00"[..]);
+        let processes = [b"\x03\x07\x01", b"\x03\x07\x02", b"\x03\x08\x01"].map(|it| Process::decode(it).unwrap());
+        for (bytes, concerned) in [(unnamed, [true, true, false]), (named, [true, false, false])] {
+            let gap = Gap::decode(bytes).unwrap();
+            assert_eq!(processes.map(|process| gap.concerns(process)), concerned);
+            assert_eq!(gap.encode(), bytes);
+        }
     }
 }
