@@ -24,8 +24,8 @@ impl Engine {
         Arc::clone(self.shared.fanout.distances())
     }
 
-    /// Records that a node works through a long turn, or that this CPU just has. Leaders then wait longer for responses. A wrong
-    /// notice only delays a refusal or a takeover.
+    /// Records that a node works through a long turn or sync, or that this CPU has just had a long turn. Leaders then wait longer
+    /// for responses. A wrong notice only delays a refusal or a takeover.
     pub fn record_long_turn(&mut self, now: Instant, node: NodeId) {
         self.shared.links.record_long_turn(node, self.shared.me.node, now);
     }

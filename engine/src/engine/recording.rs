@@ -1,6 +1,7 @@
 //! The access to groups that a write-ahead log's recorder needs. Groups are identified by position.
 
 use super::Engine;
+use crate::base::time::Instant;
 use crate::group::output::{Outputs, Withheld};
 use crate::group::{Group, Shared};
 use crate::storage::wal::Mode;
@@ -37,6 +38,14 @@ impl Engine {
     #[must_use]
     pub fn is_disk_slow(&self) -> bool {
         self.shared.disk.is_slow()
+    }
+
+    /// Returns since when this CPU has withheld its acknowledgements for a disk that is not full. Its host
+    /// [announces](crate::control::long_turns::is_long_sync) a long wait, because leaders would take it for silence.
+    #[inline]
+    #[must_use]
+    pub fn awaits_disk_since(&self) -> Option<Instant> {
+        self.shared.disk.waits_since()
     }
 
     /// Returns all groups, including retired ones.

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use quorate_engine::config::Config;
+use quorate_engine::control::long_turns::is_long_sync;
 use quorate_engine::control::state::Saved;
 use quorate_engine::ids::NodeId;
 use quorate_engine::machine::command::Command;
@@ -145,6 +146,56 @@ fn a_full_disk_makes_writes_wait_for_it() {
     stall_disks(&mut cluster, false);
     cluster.run_for(5);
     cluster.assert_done(write);
+}
+
+/// Runs with the notices of long syncs that the followers' hosts send. Returns whether A has asked to be replaced meanwhile.
+fn run_with_notices(cluster: &mut Cluster, milliseconds: u64) -> bool {
+    let mut is_unled = false;
+    for elapsed_ms in 0..milliseconds {
+        let now = cluster.now();
+        for node in [B, C] {
+            let since = cluster.engine(node).awaits_disk_since();
+            if elapsed_ms.is_multiple_of(50) && since.is_some_and(|since| is_long_sync(now.since(since), &config())) {
+                cluster.engine_mut(A).record_long_turn(now, node);
+            }
+        }
+        cluster.run_for(1);
+        is_unled |= cluster.engine(A).unled(cluster.now()).next().is_some();
+    }
+    is_unled
+}
+
+/// Starts a write that waits for the stalled disks of both followers.
+fn write_past_stalled_followers() -> (Cluster, Token) {
+    let mut cluster = with_stalled_disks(TINY_BYTES);
+    cluster.set_disk_stalled(A, false);
+    let write = cluster.set(b"k", &[b'v'; TINY_BYTES]);
+    (cluster, write)
+}
+
+#[test]
+fn a_leader_waits_for_followers_whose_acknowledgements_wait_for_a_long_sync() {
+    let (mut cluster, large) = write_past_stalled_followers();
+    assert!(!run_with_notices(&mut cluster, 2_000));
+    let small = cluster.set(b"other", b"1");
+    assert_waits_for_disk(&mut cluster, large);
+    assert!(!run_with_notices(&mut cluster, 500));
+    cluster.assert_done(small);
+    assert_eq!(NODES.map(|node| cluster.engine(node).awaits_disk_since()), [None; 3]);
+}
+
+#[test]
+fn followers_whose_disks_are_stuck_count_as_silent_after_the_request_timeout() {
+    let (mut cluster, _) = write_past_stalled_followers();
+    assert!(!run_with_notices(&mut cluster, 4_900));
+    assert!(run_with_notices(&mut cluster, 1_000));
+}
+
+#[test]
+fn followers_whose_disks_are_full_count_as_silent_in_the_usual_time() {
+    let (mut cluster, _) = write_past_stalled_followers();
+    [B, C].into_iter().for_each(|node| cluster.engine_mut(node).set_disk_full(true));
+    assert!(run_with_notices(&mut cluster, 400));
 }
 
 /// Sends a request to the version vectors of B, and returns the answer. Their messages are dropped, so a write stays at B.

@@ -394,6 +394,8 @@ pub(crate) struct Counters {
     pub large_replies: AtomicU64,
     /// How often the control thread, which writes this, has found the CPU working through a long turn.
     pub long_turn_looks: AtomicU64,
+    /// Since when its acknowledgements have waited for the disk, on the monotonic clock; 0 if they do not.
+    pub awaits_disk_since_ns: AtomicU64,
     pub thread: ThreadStatus,
     /// Microseconds of turns with work.
     pub busy_us: AtomicU64,

@@ -1,6 +1,7 @@
 //! The consistent core: what works without it, and how it treats slow or lost disks and duplicate node ids.
 
 use std::fs;
+use std::path::PathBuf;
 
 use super::admin::wait_until_ready;
 use super::daemons::{Cluster, Shape, until};
@@ -43,20 +44,30 @@ fn requests_need_no_core_but_a_failover_does() {
     cluster.assert_equal(&[2, 3]);
 }
 
-#[test]
-fn slow_disks_are_reported_and_do_not_prevent_a_failover() {
-    let Some(mut compiler) = crate::needs::program("cc") else { return };
-    let mut cluster =
-        Cluster::launch(&Shape::leader_and_followers().in_memory().small_log().suspicion("1 s"), &[false; 3]);
+/// Starts three nodes, whose syncs take so many milliseconds while the returned file exists. Returns `None` without a C compiler.
+pub(super) fn start_with_slow_syncs(shape: &Shape, syncs_ms: [u32; 3]) -> Option<(Cluster, PathBuf)> {
+    let mut compiler = crate::needs::program("cc")?;
+    let mut cluster = Cluster::launch(shape, &[false; 3]);
     let [source, library, switch] = ["slow_sync.c", "slow_sync.so", "slow"].map(|name| cluster.folder().join(name));
-    fs::write(&source, include_str!("consistent_core/slow_sync.c")).unwrap();
-    assert!(compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).status().unwrap().success());
-    for id in 1..=3 {
-        cluster.node_mut(id).environment =
-            vec![("LD_PRELOAD", library.display().to_string()), ("SLOW_SYNC_FILE", switch.display().to_string())];
+    fs::write(&source, include_str!("consistent_core/slow_sync.c")).expect("a temporary file");
+    let compiled = compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).status();
+    assert!(compiled.expect("the compiler runs").success());
+    for (id, sync_ms) in (1..=3).zip(syncs_ms) {
+        cluster.node_mut(id).environment = vec![
+            ("LD_PRELOAD", library.display().to_string()),
+            ("SLOW_SYNC_FILE", switch.display().to_string()),
+            ("SLOW_SYNC_MS", sync_ms.to_string()),
+        ];
         cluster.node_mut(id).start();
     }
     (1..=3).for_each(|id| wait_until_ready(&cluster, id));
+    Some((cluster, switch))
+}
+
+#[test]
+fn slow_disks_are_reported_and_do_not_prevent_a_failover() {
+    let shape = Shape::leader_and_followers().in_memory().small_log().suspicion("1 s");
+    let Some((mut cluster, switch)) = start_with_slow_syncs(&shape, [100; 3]) else { return };
     let mut resp = cluster.connect(2);
     wait_for_reply(&mut resp, "SET before 1", &Reply::ok());
 

@@ -5,12 +5,16 @@
 //! counts the look as progress if the thread has used processor time since the last one, or waits for a processor. A thread that is
 //! stopped, blocked or dead does neither. No safety argument rests on any of this.
 //!
+//! A CPU whose acknowledgements wait for a long sync is as silent to its leaders, and a new leader would wait for the same disk. So the
+//! node announces that wait like a long turn.
+//!
 //! # Time and units
 //! The node's monotonic clock. A turn begins at the first look that sees its count.
 
 use core::time::Duration;
 
 use crate::base::time::Instant;
+use crate::config::Config;
 
 /// A turn that takes longer counts as an endless loop.
 pub const TURN_MAX: Duration = Duration::from_secs(60);
@@ -18,6 +22,15 @@ pub const TURN_MAX: Duration = Duration::from_secs(60);
 const STARVED_MAX: Duration = Duration::from_secs(2);
 /// A shorter turn is ordinary, however often it is looked at.
 const TURN_MIN: Duration = Duration::from_millis(10);
+
+/// Returns whether to announce that a CPU has [waited](crate::engine::Engine::awaits_disk_since) for its disk for so long.
+///
+/// A probe times out after two thirds of the quorum silence, and the node looks at least once in a third. A disk that takes
+/// longer than a request may wait counts as stalled.
+#[must_use]
+pub fn is_long_sync(waited: Duration, config: &Config) -> bool {
+    (config.quorum_silence / 6..=config.request_timeout).contains(&waited)
+}
 
 /// What the operating system says about a thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

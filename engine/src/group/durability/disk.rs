@@ -34,6 +34,8 @@ pub(crate) struct DiskHealth {
     /// Whether the log has taken nothing for as long as a request may wait.
     is_stalled: bool,
     is_full: bool,
+    /// Since when acknowledgements have been withheld, with none released.
+    waits_since: Option<Instant>,
     resigns_until: Instant,
     slow: Option<Slow>,
     /// Until when a new slow period counts as a relapse.
@@ -60,6 +62,24 @@ impl DiskHealth {
 
     pub(crate) fn set_full(&mut self, is_full: bool) {
         self.is_full = is_full;
+    }
+
+    /// Records whether any change waits for the log at the end of a turn.
+    #[inline]
+    pub(crate) fn record_waiting(&mut self, now: Instant, is_waiting: bool) {
+        self.waits_since = self.waits_since.or(Some(now)).filter(|_| is_waiting);
+    }
+
+    /// Records that the log has released the acknowledgements of a group.
+    #[inline]
+    pub(crate) fn record_release(&mut self) {
+        self.waits_since = None;
+    }
+
+    /// A full disk is not worth waiting for.
+    #[inline]
+    pub(crate) fn waits_since(&self) -> Option<Instant> {
+        self.waits_since.filter(|_| !self.is_full)
     }
 
     /// Records that followers would commit much sooner without this disk. It stays slow while syncs exceed `sync_max`.

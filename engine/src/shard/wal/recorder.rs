@@ -231,6 +231,7 @@ impl Recorder {
             self.publish(engine, versions, now);
         }
         let has_waiting = !(self.awaited.is_empty() && self.sealed.is_empty());
+        engine.shared_mut().disk.record_waiting(now, has_waiting);
         engine.review_withheld(has_waiting.then_some(|at: usize, message: Withheld| self.tracks[at].withhold(message)));
         match self.flight {
             Flight::Idle { .. } => {
@@ -415,6 +416,7 @@ impl Recorder {
     #[inline]
     fn release(&mut self, engine: &mut Engine, versions: &mut Versions, now: Instant) {
         for position in self.sealed.drain(..) {
+            engine.shared_mut().disk.record_release();
             let track = &mut self.tracks[position];
             if track.id() == engine.groups()[position].id()
                 && engine.guard_routine(position, |group, shared| track.release(group, shared, now)) != Some(false)

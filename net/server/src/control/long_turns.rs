@@ -1,14 +1,15 @@
 //! Watches this node's CPUs for [long turns](quorate_engine::control::long_turns), and tells those who wait for them.
 //!
 //! A long turn counts as progress in heartbeats and health checks. The leaders on other nodes wait for this one's replicas, and the
-//! CPU itself learns afterwards that the silence of its followers was its own.
+//! CPU itself learns afterwards that the silence of its followers was its own. A long sync is only announced to the other nodes, because
+//! the CPU goes on turning and hears its followers.
 //!
 //! An idle CPU sleeps for less than two heartbeats, and is woken only if it oversleeps. A virtual processor that its host has
 //! descheduled fires no timers, so its thread would look blocked. Once woken, it counts as waiting for a processor.
 
 use std::sync::atomic::Ordering;
 
-use quorate_engine::control::long_turns::{ThreadState, TurnWatch};
+use quorate_engine::control::long_turns::{ThreadState, TurnWatch, is_long_sync};
 use quorate_engine::ids::CpuId;
 use quorate_engine::time::Instant;
 
@@ -40,6 +41,8 @@ impl LongTurns {
                 env.shared.exchange.post_own_long_turn(CpuId(cpu), env.facts.node);
                 is_any_long = true;
             }
+            let since_ns = counters.awaits_disk_since_ns.load(Ordering::Relaxed);
+            is_any_long |= since_ns != 0 && is_long_sync(env.now.since(Instant(since_ns)), &env.facts.engine);
         }
         if self.watches.iter().any(|watch| watch.has_overslept) {
             env.shared.exchange.wake_cpus();

@@ -52,7 +52,7 @@ pub(super) enum ToCore {
     Pong { sent_ns: u64, clock_ns: u64 },
     /// Measures the link, also between two nodes outside the core.
     Beacon(Beacon),
-    /// A CPU of the sender works through a long turn. Repeated to every node while that lasts.
+    /// A CPU of the sender works through a long turn, or waits for a long sync. Repeated to every node while that lasts.
     LongTurn,
     /// The sender's standalone listener. Repeated to every node.
     Standalone(Listener),

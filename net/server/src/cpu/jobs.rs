@@ -155,9 +155,8 @@ impl Row {
             }
             Self::Lanes => cpu.front.conns.lanes.is_active() && flush_lanes(cpu),
             Self::Flush => {
-                if let Some(batch) = cpu.shard.flush(&mut cpu.front) {
-                    cpu.wal.write(batch);
-                }
+                let batch = cpu.shard.flush(&mut cpu.front);
+                cpu.wal.end_turn(&cpu.front.env, &cpu.shard, batch);
                 cpu.front.end_turn(&mut cpu.shard);
                 false
             }

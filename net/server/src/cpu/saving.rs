@@ -1,6 +1,7 @@
 //! This CPU's [write-ahead log](crate::wal): it is read before the CPU serves, written while it does, and finished when it has stopped.
 
 use std::io;
+use std::sync::atomic::Ordering;
 
 use quorate_engine::serving::Intact;
 use quorate_engine::time::Instant;
@@ -85,8 +86,14 @@ impl Wal {
         thread.take_synced().map(|batch| shard.handle_synced(now, batch)).is_some()
     }
 
-    pub(crate) fn write(&mut self, batch: quorate_engine::wal::Batch) {
-        if let Self::Recording(thread) = self {
+    /// Takes the batch of this turn, if it has one, and tells the control thread whether acknowledgements wait for the disk.
+    #[inline]
+    pub(crate) fn end_turn(&mut self, env: &Env, shard: &Shard, batch: Option<quorate_engine::wal::Batch>) {
+        let Self::Recording(thread) = self else { return };
+        let since_ns = shard.engine().awaits_disk_since().map_or(0, |since| since.0);
+        // Relaxed, because it publishes no other data.
+        env.counters().awaits_disk_since_ns.store(since_ns, Ordering::Relaxed);
+        if let Some(batch) = batch {
             thread.send(batch);
         }
     }

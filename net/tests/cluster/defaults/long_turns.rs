@@ -1,6 +1,8 @@
-//! Work that occupies a CPU for longer than the suspicion time deposes no leader. Other requests wait for it.
+//! Work that occupies a CPU or a disk for longer than the suspicion time deposes no leader. Other requests wait for it.
 
+use crate::consistent_core::start_with_slow_syncs;
 use crate::daemons::{Cluster, Shape, quorate};
+use crate::operator::wait_for_reply;
 use crate::resp::{Reply, Resp};
 
 const ALL: [u16; 3] = [1, 2, 3];
@@ -42,6 +44,15 @@ fn fill(client: &mut Resp) {
     }
 }
 
+/// Writes one entry that is larger than a ring. Returns its keys.
+fn set_many_keys(cluster: &Cluster) -> Vec<String> {
+    let keys: Vec<String> = (0..200_000).map(|number| format!("{{t}}{number}")).collect();
+    let value = "v".repeat(80);
+    let pairs = keys.iter().flat_map(|key| [key.as_str(), value.as_str()]);
+    assert_eq!(ask_unnoticed(cluster, &["MSET"].into_iter().chain(pairs).collect::<Vec<_>>()), Reply::ok());
+    keys
+}
+
 fn count(count: usize) -> Reply {
     Reply::Int(count.try_into().expect("it is small"))
 }
@@ -65,18 +76,25 @@ fn large_removals_cause_no_failover() {
 #[test]
 #[ignore = "needs the machine to itself; the CI step `defaults` runs it"]
 fn large_writes_cause_no_failover() {
-    // TODO(when a leader awaits followers that sync an entry larger than their ring): run the default durability.
-    let cluster = Cluster::start(&shape().in_memory());
+    let cluster = Cluster::start(&shape());
     fill(&mut cluster.connect(1));
     for request in ["ZUNIONSTORE {large}union 1 large", "ZRANGESTORE {large}range large 0 -1"] {
         assert_eq!(ask_unnoticed(&cluster, &request.split(' ').collect::<Vec<_>>()), count(MEMBERS));
     }
-    let keys: Vec<String> = (0..200_000).map(|number| format!("{{t}}{number}")).collect();
-    let value = "v".repeat(80);
-    let pairs = keys.iter().flat_map(|key| [key.as_str(), value.as_str()]);
-    assert_eq!(ask_unnoticed(&cluster, &["MSET"].into_iter().chain(pairs).collect::<Vec<_>>()), Reply::ok());
+    let keys = set_many_keys(&cluster);
     let delete: Vec<&str> = ["DEL"].into_iter().chain(keys.iter().map(String::as_str)).collect();
     assert_eq!(ask_unnoticed(&cluster, &delete), count(keys.len()));
+}
+
+/// The core's only store is on the fast disk, so a failover would be quick.
+#[test]
+#[ignore = "needs the machine to itself; the CI step `defaults` runs it"]
+fn long_syncs_of_followers_cause_no_failover() {
+    let Some((cluster, switch)) = start_with_slow_syncs(&shape().core(&[1]), [0, 600, 600]) else { return };
+    wait_for_reply(&mut cluster.connect(2), "SET other 1", &Reply::ok());
+    cluster.assert_equal(&ALL);
+    std::fs::write(switch, "").unwrap();
+    set_many_keys(&cluster);
 }
 
 /// Each script is one straight line of operators on strings of 8 MiB.
