@@ -72,7 +72,8 @@ fn ack_levels_and_wait_report_only_the_replicas_that_have_a_write() {
 
 #[test]
 fn with_both_followers_killed_writes_are_refused_without_effect() {
-    let mut cluster = Cluster::start(&Shape::leader_and_followers().set_text("limits", "request_timeout", "300 ms"));
+    let mut cluster =
+        Cluster::start(&Shape::leader_and_followers().in_memory().set_text("limits", "request_timeout", "300 ms"));
     let mut resp = cluster.connect(1);
     until("a write succeeds", || (resp.ask(&["SET", "k", "before"]) == Reply::ok()).then_some(()));
     cluster.kill_together(&[2, 3]);

@@ -1,5 +1,7 @@
 //! Version vectors between processes.
 
+use std::time::Duration;
+
 use nix::sys::signal::Signal;
 use quorate::client::blocking::{Client, RequestError};
 use quorate_engine::ids::NodeId;
@@ -67,8 +69,8 @@ fn the_documented_session_runs_as_written() {
 
 #[test]
 fn every_side_of_a_partition_accepts_writes_and_the_conflict_is_published_once() {
-    let (cluster, network) =
-        Network::launch(Shape::leader_and_followers().small_log().set_text("limits", "request_timeout", "1 s"));
+    let shape = Shape::leader_and_followers().in_memory().small_log().set_text("limits", "request_timeout", "1 s");
+    let (cluster, network) = Network::launch(shape);
     let mut clients = [1, 2, 3].map(|node| connect(&cluster, node));
     let mut subscriber = cluster.connect(1);
     subscriber.ask(&["SUBSCRIBE", "vv:conflict"]);
@@ -98,11 +100,16 @@ fn every_side_of_a_partition_accepts_writes_and_the_conflict_is_published_once()
 
 #[test]
 fn a_write_waits_for_a_second_copy_until_the_links_of_its_node_are_down() {
-    // The test would run out of time if the writes had to wait for a timeout.
-    let (cluster, network) =
-        Network::launch(Shape::leader_and_followers().small_log().set_text("limits", "request_timeout", "60 s"));
+    // A write that waited for half of this timeout would miss the client's deadline.
+    let shape = Shape::leader_and_followers().small_log().set_text("limits", "request_timeout", "10 min");
+    let (cluster, network) = Network::launch(shape);
     let mut clients = [1, 2, 3].map(|node| connect(&cluster, node));
-    assert_eq!(ask(&mut clients[2], "VV.DELTA copied 1"), "[0,0,1]");
+    assert_eq!(ask(&mut clients[2], "VV.DELTA first 1 W 3"), "[0,0,1]");
+    [1, 2].into_iter().for_each(|node| cluster.node(node).pause());
+    clients[2].send(&["VV.DELTA", "copied", "1"]);
+    assert!(clients[2].is_silent(Duration::from_millis(100)));
+    [1, 2].into_iter().for_each(|node| cluster.node(node).resume());
+    assert_eq!(json(&clients[2].receive()), "[0,0,1]");
     let holds = |client: &mut Resp| ask(client, "VV.GET copied").starts_with(r#"{"value":"1","#);
     network.isolate(&[3]);
     assert!(clients[..2].iter_mut().any(holds));

@@ -77,8 +77,11 @@ impl Pending {
     /// Drops the writes of a slot that the local log covers. Views are right only after this.
     pub(super) fn settle_slot(&mut self, node: &mut Node, site: &Site<'_>, now: Instant, slot: Slot) {
         let Some(store) = site.store else { return };
-        for id in self.of_slot(slot).map(|(id, _)| id).collect::<Vec<_>>() {
-            self.settle(node, site, now, id, Logged::of(store.clock(slot), id.actor));
+        // Every request comes here, and settling visits all waiters of a stream.
+        let streams = self.of_slot(slot).map(|(id, stream)| (id, stream, Logged::of(store.clock(slot), id.actor)));
+        let covered = streams.filter_map(|(id, stream, logged)| stream.is_overtaken(logged).then_some((id, logged)));
+        for (id, logged) in covered.collect::<Vec<_>>() {
+            self.settle(node, site, now, id, logged);
         }
     }
 

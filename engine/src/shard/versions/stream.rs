@@ -104,6 +104,11 @@ impl Stream {
         self.writes.push_back(Held { arrival, write, encoded_bytes });
     }
 
+    /// Whether the log covers its oldest write, or it has none.
+    pub(super) fn is_overtaken(&self, logged: Logged) -> bool {
+        self.writes.front().is_none_or(|held| held.write.n <= logged.last())
+    }
+
     /// Removes the oldest write if the log covers it.
     pub(super) fn pop(&mut self, logged: Logged) -> Option<Held> {
         let held = self.writes.pop_front_if(|held| held.write.n <= logged.last())?;

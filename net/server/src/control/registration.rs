@@ -28,6 +28,7 @@ use crate::context::failure::FailureKind;
 use crate::wal::dir::{Found, LoadError, path_of};
 use crate::wal::disk::FileDisk;
 use crate::wal::manifest::{self, Manifest};
+use crate::wal::rings::remove_if_unused;
 
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 const FOREIGN_BACKUP: &str = "this node has restored a backup, but the cluster exists already or its other nodes have restored another \
@@ -289,7 +290,10 @@ fn take_over_files(env: &Env, found: Option<&Found>, manifest: &Manifest, is_acc
     for cpu in (0..manifest.cpus).filter(|_| !is_accepted) {
         Writer::create(&mut FileDisk::new(&path, manifest.stamp, cpu.into()))?;
     }
-    manifest::store(&path, manifest)
+    manifest::store(&path, manifest)?;
+    // Those that the start has refused were named until now.
+    found.iter().filter_map(|found| found.manifest().rings.as_deref()).for_each(|old| remove_if_unused(old.as_ref()));
+    Ok(())
 }
 
 fn save(env: &Env, manifest: &Manifest) {

@@ -240,7 +240,7 @@ fn sweep(parent: &Path) {
 }
 
 /// Removes the rings of a process that has ended, if no manifest names them. In doubt they stay.
-pub(super) fn remove_if_unused(path: &Path) {
+pub(crate) fn remove_if_unused(path: &Path) {
     let lock_if_unused = || {
         is_dir_of(path, geteuid().as_raw()).ok().filter(|is_own| *is_own)?;
         let lock = File::open(path.join(OWNER)).ok().filter(|file| file.try_lock().is_ok())?;
