@@ -90,6 +90,16 @@ impl Alarms {
         }
     }
 
+    /// Removes all outdated entries.
+    #[cfg(feature = "testing")]
+    pub(super) fn prune_all(&mut self) {
+        self.heap.clear();
+        for position in 0..self.by_position.len() {
+            let wanted = core::mem::take(&mut self.by_position[position]).wanted;
+            self.set(position, wanted);
+        }
+    }
+
     /// Takes a group whose alarm is due.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<usize> {
         while self.next_at()? <= now {

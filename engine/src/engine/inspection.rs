@@ -3,6 +3,8 @@
 use core::hash::{Hash, Hasher};
 
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
+use crate::base::time::Instant;
+use crate::group::replication::fanout::Fanout;
 use crate::group::{Group, Shared};
 use crate::protocol::entry::Entry;
 
@@ -12,6 +14,18 @@ impl Engine {
     /// Whether a lazy follower is owed entries.
     pub(crate) fn holds_entries_back(&self) -> bool {
         self.shared.fanout.has_entries()
+    }
+
+    /// Drops outdated alarms, and counts every peer as last heard at `heard_at`. An engine that leads nothing also forgets how it
+    /// has ranked its followers.
+    pub(crate) fn forget_history(&mut self, heard_at: Instant) {
+        self.alarms.prune_all();
+        let Shared { settings, connected, links, fanout, .. } = &mut self.shared;
+        connected.iter().for_each(|peer| links.connected(peer.node, heard_at));
+        if !self.groups.iter().any(Group::leads) {
+            *fanout = Fanout::new(settings, self.groups.len());
+            connected.iter().for_each(|peer| fanout.connected(peer.node));
+        }
     }
 
     pub(crate) fn has_delayed_notice(&self) -> bool {

@@ -31,6 +31,8 @@
 //! - *Memory* is ample, so logs are never trimmed and there are no snapshots. Each write fills one message.
 //! - *Batches* for lazy followers leave at any moment, without time passing, as they do when a prompt follower is late.
 //! - *Timed rounds*, which measure the members, are lease requests. A model has those only as renewals.
+//! - *History* is dropped after each turn, unless [`Bounds::keeps_history`]. Outdated alarms wake no group, and the times of responses
+//!   feed only timers that never fire. A deposed leader's ranking would only choose its lazy followers in a later term.
 //! - *Commit notices*, which carry the commit index when no other message does, are not waited for.
 //! - *Losses* are accepted only once they are real, so no live process is declared dead, unless the operator lies.
 //! - *Bootstrap* is complete: all members know that the first entry is committed, and no messages are in flight.
@@ -105,8 +107,9 @@ impl Model {
             mails: Mails::new(),
             cores: core::Cores::new(cutover == Some(Cutover::Merge)),
             chains: Interned::new(),
-            is_timed: bounds.ticks > 0,
+            is_timed: bounds.ticks > 0 || bounds.has_stopped_clock,
             links: bounds.links,
+            counts_gaps: bounds.gaps_max.is_some(),
         };
         Self { bounds, cutover, cut_node: None, has_new_connections: false, tables: Mutex::new(tables) }
     }
@@ -139,7 +142,7 @@ impl Model {
     /// Returns the enabled actions that change a state; none once there is a fault.
     #[must_use]
     pub fn actions(&self, world: &World) -> Vec<Action> {
-        self.tables().actions(world, &self.bounds)
+        self.tables().allowed_actions(world, &self.bounds)
     }
 
     /// Returns the state after an action.

@@ -13,6 +13,11 @@ pub struct Bounds {
     pub write_quorum: usize,
     /// The delivery guarantees between processes.
     pub links: Links,
+    /// How often an ordered link may deliver a message after losing an earlier one, if that is limited. Even with 0, each link may
+    /// stop delivering at any point.
+    pub gaps_max: Option<u8>,
+    /// Nodes that get no configuration update after the start. They still follow any leader that contacts them.
+    pub unaware: Vec<u16>,
     /// The number of client writes.
     pub writes: u8,
     /// Reads that renew a leader's lease. Reads that a leader answers at once have no effect, so they are unlimited.
@@ -30,6 +35,8 @@ pub struct Bounds {
     /// Ticks of the global clock. With 0 there is none: each process's clock advances only when it waits for leases to
     /// expire, as if the others had waited as long. Leases then guarantee nothing.
     pub ticks: u64,
+    /// Whether there is a global clock even with 0 ticks. Reads are then checked, all at one instant.
+    pub has_stopped_clock: bool,
     /// Length of a read lease, in ticks.
     pub lease_ticks: u32,
     /// Whether read leases are initially valid, or expired.
@@ -39,6 +46,10 @@ pub struct Bounds {
     pub has_fixed_lease: bool,
     /// Whether leaders hold entries back from the followers that a commit does not need.
     pub has_lazy_followers: bool,
+    /// Whether followers may apply entries in a later turn than they acknowledge them.
+    pub has_deferred_applying: bool,
+    /// Whether processes keep outdated alarms, the times of responses, and their ranking of followers after they are deposed.
+    pub keeps_history: bool,
 }
 
 /// The operator's order pending when the model begins. No node has received it yet.
@@ -106,6 +117,8 @@ impl Default for Bounds {
             idle: Vec::new(),
             write_quorum: 2,
             links: Links::Ordered,
+            gaps_max: None,
+            unaware: Vec::new(),
             writes: 0,
             renewals: 0,
             changes: Vec::new(),
@@ -114,10 +127,13 @@ impl Default for Bounds {
             restarts_max: 0,
             has_liar: false,
             ticks: 0,
+            has_stopped_clock: false,
             lease_ticks: 1,
             leased: false,
             has_fixed_lease: false,
             has_lazy_followers: true,
+            has_deferred_applying: true,
+            keeps_history: false,
         }
     }
 }

@@ -29,16 +29,30 @@ impl Tables {
         let place = world.mail.iter().position(|other| *other == mail).expect("it is on its way");
         match self.links {
             Links::Ordered => {
-                let link = |mail: u32| match self.mails.get(mail) {
-                    Mail::Letter { from, to, .. } => Some((*from, *to)),
-                    Mail::Ask { .. } | Mail::ConfigUpdate(_) => None,
-                };
-                let first = world.mail.iter().position(|other| link(*other) == link(mail)).unwrap_or(place);
+                let link = self.ordered_link(mail);
+                let first = world.mail.iter().position(|other| self.ordered_link(*other) == link).unwrap_or(place);
                 world.mail.drain(first..=place);
             }
             Links::Unordered => drop(world.mail.remove(place)),
             Links::Repeating => {}
         }
+    }
+
+    /// Returns the sender and receiver of a message on an ordered link.
+    fn ordered_link(&self, mail: u32) -> Option<(ReplicaId, ReplicaId)> {
+        match self.mails.get(mail) {
+            Mail::Letter { from, to, .. } if self.links == Links::Ordered => Some((*from, *to)),
+            Mail::Letter { .. } | Mail::Ask { .. } | Mail::ConfigUpdate(_) => None,
+        }
+    }
+
+    /// Whether delivering a message would lose an earlier one that has an effect.
+    pub(super) fn leaves_gap(&mut self, world: &World, mail: u32) -> bool {
+        let Some((from, to)) = self.ordered_link(mail) else { return false };
+        let mut earlier = world.mail.iter().copied().take_while(|other| *other != mail);
+        earlier.any(|other| {
+            self.ordered_link(other) == Some((from, to)) && self.matters(world, to.node.0, Act::Read(other))
+        })
     }
 
     /// Whether an act would change anything.

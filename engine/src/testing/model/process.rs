@@ -40,6 +40,8 @@ const VALUE_BYTES: usize = 200;
 #[derive(Debug)]
 pub(super) struct Processes {
     settings: Settings,
+    has_deferred_applying: bool,
+    keeps_history: bool,
     slots: SlotRange,
     /// A key of the group, and its slot.
     key: (Vec<u8>, Slot),
@@ -153,7 +155,16 @@ impl Processes {
             ..default
         };
         let settings = config.build().expect("valid settings");
-        Self { settings, slots, key: key(slots), states: Interned::new(), steps: 0 }
+        let Bounds { has_deferred_applying, keeps_history, .. } = *bounds;
+        Self {
+            settings,
+            has_deferred_applying,
+            keeps_history,
+            slots,
+            key: key(slots),
+            states: Interned::new(),
+            steps: 0,
+        }
     }
 
     pub(super) fn get(&self, state: u32) -> &Process {
@@ -269,7 +280,7 @@ impl Processes {
     fn act(&mut self, engine: &mut Engine, me: ReplicaId, mails: &mut Mails, act: Act, tick: u64, step: &mut Step) {
         self.steps += 1;
         let (now, group) = (at_tick(tick), self.group_in(engine));
-        engine.set_idle(act == Act::Wake);
+        engine.set_idle(act == Act::Wake || !self.has_deferred_applying);
         if act == Act::Wake {
             engine.shared_mut().fanout.hasten(now);
         }
@@ -309,6 +320,9 @@ impl Processes {
         }
         take(me, mails, engine.end_turn(now), step);
         take(me, mails, engine.give_up_superseded(), step);
+        if !self.keeps_history {
+            engine.forget_history(START);
+        }
     }
 
     fn group_in(&self, engine: &Engine) -> GroupId {

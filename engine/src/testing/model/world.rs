@@ -37,6 +37,7 @@ struct Used {
     renewals: u8,
     epochs: u8,
     restarts: u8,
+    gaps: u8,
 }
 
 /// A safety violation.
@@ -131,6 +132,8 @@ pub(super) struct Tables {
     /// Whether there is a clock.
     pub(super) is_timed: bool,
     pub(super) links: Links,
+    /// Whether gaps are limited. Counting them otherwise would only tell equal states apart.
+    pub(super) counts_gaps: bool,
 }
 
 impl Tables {
@@ -172,6 +175,7 @@ impl Tables {
         self.settle(&mut world, bounds);
         world.clocks.fill(first_tick(bounds));
         world.mail.clear();
+        world.used = Used::default();
         for update in self.cores.get(world.core).updates.clone() {
             let mail = self.mails.number(Mail::ConfigUpdate(update));
             self.send(&mut world, mail);
@@ -214,8 +218,20 @@ impl Tables {
         }
     }
 
+    /// As [`Tables::actions`], within the limits on delivery, which do not apply to the bootstrap.
+    pub(super) fn allowed_actions(&mut self, world: &World, bounds: &Bounds) -> Vec<Action> {
+        let allows_gap = bounds.gaps_max.is_none_or(|max| world.used.gaps < max);
+        let mut actions = self.actions(world, bounds);
+        actions.retain(|action| match action {
+            Action::Deliver { mail } => allows_gap || !self.leaves_gap(world, *mail),
+            Action::Tell { node, .. } => !bounds.unaware.contains(node),
+            _ => true,
+        });
+        actions
+    }
+
     /// Returns the enabled actions that change the state.
-    pub(super) fn actions(&mut self, world: &World, bounds: &Bounds) -> Vec<Action> {
+    fn actions(&mut self, world: &World, bounds: &Bounds) -> Vec<Action> {
         let mut actions = Vec::new();
         if world.fault.is_some() {
             return actions;
@@ -271,7 +287,7 @@ impl Tables {
     fn node_actions(&mut self, world: &World, bounds: &Bounds, node: u16, actions: &mut Vec<Action>) {
         let state = world.process(node);
         // Without a global clock, each process's clock advances independently.
-        let ahead = if bounds.ticks == 0 { u64::from(bounds.lease_ticks) } else { 0 };
+        let ahead = if self.is_timed { 0 } else { u64::from(bounds.lease_ticks) };
         if let Some(tick) = self.processes.due(state, world.clock(node), ahead)
             && self.would_matter(world, node, Act::Wake, tick)
         {
@@ -333,6 +349,7 @@ impl Tables {
             Action::Deliver { mail } => {
                 let Mail::Letter { to, .. } = self.mails.get(*mail) else { unreachable!("a letter is delivered") };
                 let node = to.node.0;
+                next.used.gaps += u8::from(self.counts_gaps && self.leaves_gap(world, *mail));
                 self.receive(&mut next, *mail);
                 self.act(&mut next, node, Act::Read(*mail));
             }
