@@ -37,9 +37,19 @@ mod extended {
 
     #[test]
     #[ignore = "slow; `.ci/run model` runs it"]
-    fn two_takeovers_or_three_members() {
+    fn two_takeovers() {
         assert_eq!(checked("short leases, two takeovers", pair(2)), None);
+    }
+
+    #[test]
+    #[ignore = "slow; `.ci/run model` runs it"]
+    fn a_cut_link() {
         assert_eq!(checked_with_cut_link("short leases, two takeovers, a cut link", pair(2)), None);
+    }
+
+    #[test]
+    #[ignore = "slow; `.ci/run model` runs it"]
+    fn three_members() {
         let three = Bounds { members: 3, changes: vec![takeover(2, &[1, 2, 3])], ..pair(1) };
         assert_eq!(checked("short leases, three members", three), None);
     }

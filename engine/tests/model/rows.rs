@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use quorate_engine::planted::{choose, moves, read_lease, rule};
-use quorate_engine::testing::model::{Bounds, Cutover, Fault};
+use quorate_engine::testing::model::{Bounds, Change, Cutover, Fault};
 
 use super::{checked, checked_with, lease_lengths, live, takeover};
 
@@ -23,64 +23,84 @@ struct Row {
 }
 
 fn rows() -> Vec<Row> {
+    write_rows().into_iter().chain(read_rows()).collect()
+}
+
+fn by(leader: u16) -> Change {
+    takeover(leader, &[1, 2, 3])
+}
+
+/// With two members that both hold a write, one is enough to seal, and a third node is a learner.
+fn two() -> Bounds {
+    Bounds { members: 2, ..Bounds::default() }
+}
+
+/// Narrows the search for a long path to one without gaps, on which these nodes hear nothing from the core.
+fn narrowed(unaware: &[u16], bounds: Bounds) -> Bounds {
+    Bounds { gaps_max: Some(0), unaware: unaware.to_vec(), ..bounds }
+}
+
+fn write_rows() -> Vec<Row> {
     let row = |name, switch, fault, bounds| Row { name, switch, bounds, fault };
     let lost = |name, switch, bounds| row(name, switch, Fault::Lost, bounds);
-    let stale = |name, switch, bounds| row(name, switch, Fault::Stale, bounds);
     let wrote = || Bounds { writes: 1, ..Bounds::default() };
-    // The first read renews the lease, with any reply.
-    let leased = || Bounds { renewals: 1, ticks: 1, ..Bounds::default() };
-    // With two members that both hold a write, one is enough to seal, and a third node is a learner.
-    let two = || Bounds { members: 2, ..Bounds::default() };
-    let by = |leader| takeover(leader, &[1, 2, 3]);
-    let all = &[1, 2, 3];
+    let twice = || narrowed(&[1], Bounds { changes: vec![by(2), by(3)], ..wrote() });
     vec![
         lost("restamp", rule::KEEP_STAMPS, Bounds { changes: vec![by(3)], ..wrote() }),
         lost("wipe", rule::CUT_ON_CONFLICT_ONLY, Bounds { changes: vec![by(2)], ..wrote() }),
         lost("activate-early", 13, Bounds { writes: 1, changes: vec![live(&[1, 3]), takeover(3, &[2, 3])], ..two() }),
-        stale(
-            "lease-old",
-            rule::LEASE_OF_MEMBERS,
-            Bounds { renewals: 1, ticks: 1, changes: vec![live(&[1, 3]), takeover(3, &[2, 3])], ..two() },
-        ),
-        stale(
-            "lease-new-only",
-            rule::LEASE_OF_BOTH,
-            Bounds { renewals: 1, ticks: 1, changes: vec![live(&[1, 3]), takeover(2, &[2, 3])], ..two() },
-        ),
         lost("amnesia", 6, Bounds { restarts: vec![3], restarts_max: 1, changes: vec![by(2)], ..wrote() }),
-        lost("early-ack-new", rule::ACTIVE_BEFORE_ACK, Bounds { changes: vec![by(2), live(all)], ..wrote() }),
+        lost("early-ack-new", rule::ACTIVE_BEFORE_ACK, Bounds { changes: vec![by(2), live(&[1, 2, 3])], ..wrote() }),
         row("count-inherited", 11, Fault::Misattributed, Bounds { changes: vec![by(2), by(1)], ..wrote() }),
         lost(
             "target-pending",
             rule::SEAL_THE_ACTIVE,
             Bounds { nodes: 4, changes: vec![takeover(2, &[1, 2, 4])], ..wrote() },
         ),
-        row("best-by-len", rule::STAMP_BEFORE_LENGTH, Fault::Forked, Bounds { changes: vec![by(2), by(3)], ..wrote() }),
-        lost("ack-last", rule::ACK_WHAT_MATCHES, Bounds { changes: vec![by(2), by(3)], ..wrote() }),
+        row("best-by-len", rule::STAMP_BEFORE_LENGTH, Fault::Forked, twice()),
+        lost("ack-last", rule::ACK_WHAT_MATCHES, twice()),
         lost("sealed-leader-goes-on", rule::SEALED_IS_DEPOSED, Bounds { changes: vec![by(3)], ..wrote() }),
         lost("no-promise", 20, Bounds { changes: vec![by(2)], ..wrote() }),
-        stale(
-            "live-nocas",
-            rule::LIVE_FROM_ACTIVE,
-            Bounds { ticks: 1, changes: vec![by(2), live(all)], ..Bounds::default() },
-        ),
         lost(
             "seal-majority",
             rule::SEAL_QUORUM,
             Bounds { nodes: 4, members: 4, changes: vec![takeover(3, &[1, 2, 3, 4])], ..wrote() },
         ),
         lost("count-learner", rule::MEMBERS_COUNT, Bounds { nodes: 4, changes: vec![by(2)], ..wrote() }),
-        stale("lease-no-wait", rule::WAIT_FOR_LEASES, Bounds { changes: vec![by(2)], ..leased() }),
+    ]
+}
+
+/// A stale read needs two leaders with a lease. An adaptive one takes a read, so a path on which the first leader uses up the
+/// renewal has a fixed lease, which the successor gets with its first append.
+fn read_rows() -> Vec<Row> {
+    let stale = |name, switch, bounds| Row { name, switch, bounds, fault: Fault::Stale };
+    let read = |changes, bounds: Bounds| Bounds { changes, renewals: 1, has_stopped_clock: true, ..bounds };
+    let fixed = |bounds: Bounds| Bounds { has_fixed_lease: true, ..bounds };
+    let leased = || Bounds { leased: true, ..Bounds::default() };
+    let by_learner = || takeover(3, &[2, 3]);
+    vec![
+        stale(
+            "lease-old",
+            rule::LEASE_OF_MEMBERS,
+            narrowed(&[2], fixed(read(vec![live(&[1, 3]), by_learner()], Bounds { ticks: 1, ..two() }))),
+        ),
+        stale("lease-new-only", rule::LEASE_OF_BOTH, read(vec![live(&[1, 3]), takeover(2, &[2, 3])], two())),
+        stale(
+            "live-nocas",
+            rule::LIVE_FROM_ACTIVE,
+            fixed(Bounds { changes: vec![by(2), live(&[1, 2, 3])], has_stopped_clock: true, ..Bounds::default() }),
+        ),
+        stale("lease-no-wait", rule::WAIT_FOR_LEASES, read(vec![by(2)], leased())),
         stale(
             "lease-drift",
             rule::WHOLE_GRANT,
-            Bounds { lease_ticks: 2, has_fixed_lease: true, changes: vec![by(2)], ..leased() },
+            fixed(read(vec![by(2)], Bounds { ticks: 1, lease_ticks: 2, ..Bounds::default() })),
         ),
-        stale("lease-sealed-leader-reads", rule::SEALED_IS_DEPOSED, Bounds { changes: vec![by(3)], ..leased() }),
+        stale("lease-sealed-leader-reads", rule::SEALED_IS_DEPOSED, read(vec![by(3)], leased())),
         stale(
             "lease-wait-after",
             rule::WAIT_BEFORE_ACTIVE,
-            Bounds { renewals: 1, ticks: 1, changes: vec![takeover(3, &[2, 3]), takeover(3, &[2, 3])], ..two() },
+            narrowed(&[1, 2], fixed(read(vec![by_learner(), by_learner()], two()))),
         ),
     ]
 }
@@ -100,8 +120,12 @@ fn removing_each_rule_causes_its_violation() {
             }
         }
     };
-    // The expected panics are not printed.
-    std::panic::set_hook(Box::new(|_| ()));
+    // The engine's panics are expected, but not the model's.
+    std::panic::set_hook(Box::new(|panic| {
+        if panic.location().is_some_and(|at| at.file().contains("model")) {
+            eprintln!("{panic}");
+        }
+    }));
     for Row { name, switch, bounds, fault } in rows() {
         check(name, switch, fault, &|| checked(name, bounds.clone()));
     }

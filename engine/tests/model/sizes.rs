@@ -40,11 +40,12 @@ fn a_restart_without_memory_during_a_takeover_loses_nothing() {
     explore_long("a restart of node 3, a write", Bounds { writes: 1, restarts: vec![3], ..one });
 }
 
+/// The second append carries the commit of the first write, which a follower may apply in that turn or in a later one.
 #[test]
-#[ignore = "takes minutes; `.ci/run model` runs it"]
-fn two_of_four_members_hold_a_write() {
-    let changes = vec![takeover(2, &[1, 2, 3, 4])];
-    explore("four members", Bounds { nodes: 4, members: 4, writes: 1, changes, ..Bounds::default() });
+fn two_writes_lose_nothing() {
+    let two = Bounds { writes: 2, ..Bounds::default() };
+    explore("two writes", two.clone());
+    explore("two writes, applied at once", Bounds { has_deferred_applying: false, ..two });
 }
 
 #[test]
@@ -86,17 +87,35 @@ fn no_read_is_stale() {
     explore_long("a lease, a write, a renewal", Bounds { renewals: 1, writes: 1, ..one });
 }
 
-/// Millions of states each.
+/// One test for each size, so that it can run alone.
+///
+/// Each gap on a link starts a round of probing and resending, and each follower may know any version of the configuration. Both
+/// multiply the states per follower, so the largest sizes limit them. The sizes with three nodes and one write do not.
 mod extended {
     use super::*;
 
     #[test]
     #[ignore = "slow; `.ci/run model` runs it"]
-    fn more_takeovers_writes_and_leases() {
-        explore("a takeover, two writes", Bounds { writes: 2, ..by(&[2]) });
-        explore("two takeovers, no write", Bounds { order: Order::Any(2), writes: 0, ..by(&[2, 3]) });
-        // Case `lease-sticky`. A leader's lease is part of its role and ends with it, so there is no rule to remove.
-        explore("a deposed leader leads again", Bounds { ticks: 1, leased: true, ..by(&[2, 1]) });
+    fn two_writes() {
+        explore("a takeover, two writes", Bounds { writes: 2, gaps_max: Some(1), unaware: vec![3], ..by(&[2]) });
+    }
+
+    #[test]
+    #[ignore = "slow; `.ci/run model` runs it"]
+    fn two_takeovers() {
+        explore("two takeovers, no write", Bounds { order: Order::Any(2), ..by(&[2, 3]) });
+    }
+
+    /// Case `lease-sticky`. A leader's lease is part of its role and ends with it, so there is no rule to remove.
+    #[test]
+    #[ignore = "slow; `.ci/run model` runs it"]
+    fn a_deposed_leader_leads_again() {
+        explore("a deposed leader leads again", Bounds { ticks: 1, leased: true, keeps_history: true, ..by(&[2, 1]) });
+    }
+
+    #[test]
+    #[ignore = "slow; `.ci/run model` runs it"]
+    fn a_lease_of_two_ticks() {
         // An adaptive lease would end at the first tick.
         let fixed = Bounds { has_fixed_lease: true, lease_ticks: 2, ..by(&[2]) };
         explore("a lease of two ticks, a renewal", Bounds { renewals: 1, ticks: 2, ..fixed });
@@ -104,13 +123,38 @@ mod extended {
 
     #[test]
     #[ignore = "slow; `.ci/run model` runs it"]
-    fn a_fourth_member_and_unreliable_links() {
+    fn four_members() {
+        let changes = vec![takeover(2, &[1, 2, 3, 4])];
+        let four = Bounds { nodes: 4, members: 4, writes: 1, changes, ..Bounds::default() };
+        explore("four members", Bounds { gaps_max: Some(0), unaware: vec![3, 4], ..four });
+    }
+
+    #[test]
+    #[ignore = "slow; `.ci/run model` runs it"]
+    fn from_three_to_four() {
         let grow = Bounds { nodes: 4, writes: 1, changes: vec![live(&[1, 2, 3, 4])], ..Bounds::default() };
-        explore("from three to four", grow.clone());
-        let and_back = Bounds { changes: vec![live(&[1, 2, 3, 4]), live(&[1, 2, 4])], ..grow };
-        explore("and back, no write", Bounds { writes: 0, ..and_back.clone() });
-        explore_long("and back", Bounds { idle: vec![3, 4], ..and_back });
+        explore("from three to four", Bounds { gaps_max: Some(1), unaware: vec![2, 3], ..grow });
+    }
+
+    #[test]
+    #[ignore = "slow; `.ci/run model` runs it"]
+    fn to_four_and_back() {
+        let changes = vec![live(&[1, 2, 3, 4]), live(&[1, 2, 4])];
+        let and_back = Bounds { nodes: 4, changes, ..Bounds::default() };
+        // Node 3 must learn that it was removed.
+        explore("and back, no write", Bounds { gaps_max: Some(0), unaware: vec![2, 4], ..and_back.clone() });
+        explore_long("and back", Bounds { writes: 1, idle: vec![3, 4], ..and_back });
+    }
+
+    #[test]
+    #[ignore = "slow; `.ci/run model` runs it"]
+    fn unordered_links() {
         explore("unordered", Bounds { links: Links::Unordered, writes: 1, ..by(&[2]) });
+    }
+
+    #[test]
+    #[ignore = "slow; `.ci/run model` runs it"]
+    fn repeating_links() {
         explore("repeating, no write", Bounds { links: Links::Repeating, ..by(&[2]) });
         explore_long("repeating", Bounds { links: Links::Repeating, writes: 1, ..by(&[2]) });
     }
