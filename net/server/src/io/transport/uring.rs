@@ -79,6 +79,8 @@ pub struct UringTransport {
     grace: Grace,
     /// Submissions that await their final completion (U2).
     in_flight: u64,
+    /// The input that all slots hold for their paused connections.
+    held_bytes: usize,
     /// Whether the flush in progress submits its sends together.
     is_batching: bool,
     settings: TransportSettings,
@@ -104,6 +106,7 @@ impl UringTransport {
             pending: Pending::default(),
             grace: Grace::default(),
             in_flight: 0,
+            held_bytes: 0,
             is_batching: false,
             settings: settings.clone(),
             stats: TurnStats::default(),

@@ -74,6 +74,7 @@ impl UringTransport {
         {
             self.stats.events += 1;
             self.stats.bytes += piece.len() as u64;
+            self.held_bytes -= piece.len();
             layer::deliver_unless_reset(handler, slot.id, slot.socket.as_ref(), &piece);
         }
         if handler.outbox().reading(index) == Delivery::Hold {
@@ -146,6 +147,7 @@ impl UringTransport {
             Delivery::Hold => {
                 let held = slot.held.get_or_insert_with(|| Box::new(Held::default()));
                 held.pieces.push_back(self.receive.filled(buffer, len).to_vec());
+                self.record_held(len, handler.outbox());
             }
             Delivery::Discard => {}
         }

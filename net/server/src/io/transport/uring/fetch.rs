@@ -4,11 +4,15 @@
 //! with megabytes of requests. So a connection that fills a buffer gets one buffer at a time, and its backlog stays in its socket.
 //! One that gets no buffer is read with a plain system call.
 //!
+//! A multishot receive can empty its socket before the handler sees the first buffer and pauses the connection. The rest is then
+//! held in memory. While that exceeds [`HELD_BYTES_MAX`], only preferred connections have multishot receives.
+//!
 //! # Invariants
 //! L1. The waiting receives of a connection are all in one lane, so they keep their order (T2).
 //!
 //! # Bounds
-//! Waiting completions are bounded by the number of receive buffers and submissions.
+//! Waiting completions are bounded by the number of receive buffers and submissions. Held input is bounded by [`HELD_BYTES_MAX`]
+//! and what the receive buffers take until the cancellations arrive, plus one buffer for each paused connection.
 
 use std::collections::VecDeque;
 use std::mem::MaybeUninit;
@@ -21,7 +25,7 @@ use super::super::outbox::{Delivery, Outbox};
 use super::super::{CloseReason, Handler, layer};
 use super::UringTransport;
 use super::ring::Completion;
-use super::slot::{Kind, Receive, Tag};
+use super::slot::{Kind, Receive, Stage, Tag};
 
 /// How often a turn looks for more input after it has delivered some.
 const ROUNDS_MAX: u32 = 8;
@@ -31,6 +35,8 @@ const ENTERS_MAX: u32 = 6;
 const READ_BYTES: usize = 32 << 10;
 /// After this many shorter receives, a heavy sender gets a multishot one again.
 const SINGLE_RECEIVES: u8 = 16;
+/// The held input above which no more is taken ahead of the handler.
+pub(super) const HELD_BYTES_MAX: usize = 1 << 20;
 
 impl UringTransport {
     /// Fetches and delivers completions until none remain or the turn admits no more.
@@ -121,6 +127,32 @@ impl UringTransport {
             }
         }
         lane
+    }
+
+    /// Whether the next receive of the connection at `index` is a multishot one.
+    pub(super) fn may_receive_ahead(&self, index: u32, outbox: &Outbox) -> bool {
+        self.slots[index as usize].single_receives == 0
+            && (self.held_bytes <= HELD_BYTES_MAX || outbox.is_preferred(index))
+    }
+
+    /// Counts input that is held for a paused connection, and ends the multishot receives once there is too much.
+    ///
+    /// Cost: a pass over the connections in that case. It cancels at most one in [`SINGLE_RECEIVES`] receives of each.
+    #[cold]
+    pub(super) fn record_held(&mut self, len: usize, outbox: &Outbox) {
+        let had_room = self.held_bytes <= HELD_BYTES_MAX;
+        self.held_bytes += len;
+        if !had_room || self.held_bytes <= HELD_BYTES_MAX {
+            return;
+        }
+        for index in (0_u32..).take(self.slots.len()) {
+            let slot = &mut self.slots[index as usize];
+            let is_multishot = slot.receive == Receive::Armed && slot.single_receives == 0;
+            if is_multishot && slot.stage == Stage::Open && !outbox.is_preferred(index) {
+                (slot.single_receives, slot.wants.stop_receive) = (SINGLE_RECEIVES, true);
+                self.enqueue_slot(index);
+            }
+        }
     }
 
     /// Reads a connection whose receive has just ended for want of a buffer.

@@ -17,7 +17,7 @@ use super::super::outbox::{Carrier, Close, Delivery, Outbox, Phase};
 use super::super::socket::{self, Blocking};
 use super::receive::GROUP;
 use super::ring::QueueFull;
-use super::slot::{Kind, Receive, Stage, Tag};
+use super::slot::{Held, Kind, Receive, Stage, Tag};
 use super::{Accept, UringTransport, index_of};
 use crate::io::clock;
 
@@ -164,7 +164,7 @@ impl UringTransport {
             self.slots[index as usize].wants.send = false;
         }
         if wants.receive {
-            self.submit_receive(index, fd)?;
+            self.submit_receive(index, fd, outbox)?;
             self.slots[index as usize].wants.receive = false;
         }
         if wants.stop_receive {
@@ -205,13 +205,13 @@ impl UringTransport {
         self.submit_for(index, Kind::Send, entry)
     }
 
-    fn submit_receive(&mut self, index: u32, fd: RawFd) -> Result<(), QueueFull> {
+    fn submit_receive(&mut self, index: u32, fd: RawFd, outbox: &Outbox) -> Result<(), QueueFull> {
         let slot = &self.slots[index as usize];
         let is_wanted = matches!(slot.stage, Stage::Open | Stage::Lingering) && !slot.is_read_to_end;
         if slot.receive != Receive::Idle || !is_wanted {
             return Ok(());
         }
-        let entry = if slot.single_receives == 0 {
+        let entry = if self.may_receive_ahead(index, outbox) {
             opcode::RecvMulti::new(Fd(fd), GROUP).build()
         } else {
             opcode::Recv::new(Fd(fd), std::ptr::null_mut(), 0)
@@ -338,6 +338,7 @@ impl UringTransport {
         if socket.shutdown(Shutdown::Write).is_err() {
             return self.finish(index, CloseReason::Asked);
         }
+        self.held_bytes -= slot.held.as_deref().map_or(0, Held::len_bytes);
         let is_ended = slot.held.take().is_some_and(|held| held.has_ended);
         slot.stage = Stage::Lingering;
         slot.wants.receive = slot.receive == Receive::Idle;
@@ -388,7 +389,7 @@ impl UringTransport {
     fn begin_drain(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         slot.stage = Stage::Draining;
-        slot.held = None;
+        self.held_bytes -= slot.held.take().map_or(0, |held| held.len_bytes());
         slot.wants = super::slot::Wants::default();
         drop(slot.send.orphan());
         if slot.submissions == 0 {

@@ -160,9 +160,12 @@ mod needs;
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
+
     use super::super::super::{
         Address, Close, CloseReason, ConnId, Handler, ListenOptions, ListenerId, Outbox, PeerAddr, Wait,
     };
+    use super::super::fetch::HELD_BYTES_MAX;
     use super::super::ring::Setup;
     use super::*;
 
@@ -222,5 +225,74 @@ mod tests {
             }
             assert_eq!(mirror.closed, 2, "{setup}");
         }
+    }
+
+    /// Pauses each connection at its first input.
+    struct Pauser {
+        outbox: Outbox,
+        accepted: Vec<ConnId>,
+        received_bytes: usize,
+        is_pausing: bool,
+    }
+
+    impl Handler for Pauser {
+        fn fetched(&mut self) {}
+        fn accepted(&mut self, _listener: ListenerId, conn: ConnId, _peer: PeerAddr) {
+            self.accepted.push(conn);
+        }
+        fn connected(&mut self, _conn: ConnId) {}
+        fn received(&mut self, conn: ConnId, bytes: &[u8]) {
+            self.received_bytes += bytes.len();
+            if self.is_pausing {
+                self.outbox.pause_reading(conn);
+            }
+        }
+        fn drained(&mut self, _conn: ConnId) {}
+        fn closed(&mut self, _conn: ConnId, _reason: CloseReason) {}
+        fn outbox(&mut self) -> &mut Outbox {
+            &mut self.outbox
+        }
+    }
+
+    #[test]
+    fn the_input_of_paused_connections_stays_in_their_sockets() {
+        const CLIENT_COUNT: usize = 100;
+        const SENT_BYTES: usize = 32 << 10;
+        if let Err(refusal) = try_out() {
+            return needs::missing(format_args!("io_uring is unavailable: {refusal}"));
+        }
+        let settings = TransportSettings { receive_buffers: 128, receive_buffer_bytes: 4 << 10, ..Default::default() };
+        let (mut transport, _) = open(&settings).unwrap();
+        let mut app =
+            Pauser { outbox: Outbox::new(&settings), accepted: Vec::new(), received_bytes: 0, is_pausing: true };
+        let any = Address::Tcp("127.0.0.1:0".parse().unwrap());
+        let listener = transport.listen(&any, ListenOptions::default()).unwrap();
+        let Some(&Address::Tcp(address)) = transport.local_address(listener) else { panic!("it listens on TCP") };
+        let mut clients = Vec::new();
+        while clients.len() < CLIENT_COUNT {
+            clients.push(std::net::TcpStream::connect(address).unwrap());
+            while app.accepted.len() < clients.len() {
+                transport.turn(&mut app, Wait::Until(None));
+            }
+        }
+        let bytes = vec![7; SENT_BYTES];
+        for client in &mut clients {
+            let before = app.received_bytes;
+            client.write_all(&bytes).unwrap();
+            while app.received_bytes == before {
+                transport.turn(&mut app, Wait::Until(None));
+            }
+        }
+        let held: usize = transport.slots.iter().filter_map(|slot| Some(slot.held.as_ref()?.len_bytes())).sum();
+        assert_eq!(transport.held_bytes, held);
+        assert!(held <= HELD_BYTES_MAX + 128 * (4 << 10), "{held} bytes are held");
+        app.is_pausing = false;
+        for conn in &app.accepted {
+            app.outbox.resume_reading(*conn);
+        }
+        while app.received_bytes < CLIENT_COUNT * SENT_BYTES {
+            transport.turn(&mut app, Wait::Until(None));
+        }
+        assert_eq!(transport.held_bytes, 0);
     }
 }

@@ -117,6 +117,12 @@ pub(super) struct Held {
     pub(super) has_ended: bool,
 }
 
+impl Held {
+    pub(super) fn len_bytes(&self) -> usize {
+        self.pieces.iter().map(Vec::len).sum()
+    }
+}
+
 /// What a submission is, packed with its index into the 64 bits that come back with the completion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Tag {
