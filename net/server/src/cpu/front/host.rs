@@ -39,6 +39,8 @@ use crate::io::transport::ConnId;
 pub(crate) const REPLY_SMALL_BYTES: usize = 4096;
 /// Answers up to this size are always delivered, since a refusal would be as large.
 const REFUSAL_BYTES: usize = 256;
+/// More than a record for another CPU adds to its command.
+const PASSED_OVERHEAD_BYTES: usize = 256;
 
 impl Host<Origin> for Front {
     type Link = ConnId;
@@ -302,10 +304,15 @@ impl Host<Origin> for Front {
     /// The record holds the frame, and then the three bytes of the chain.
     fn pass(&mut self, cpu: CpuId, token: Token, task: &Task<'_>, (connection, chain): (Connection, Chain)) -> bool {
         // Other nodes may have more memory for large requests than this one.
-        if task.bytes.len() > SMALL_BYTES_MAX && self.conns.budget.is_link_crowded(self.mailboxes.large_bytes(cpu)) {
+        let is_large = task.bytes.len() > SMALL_BYTES_MAX;
+        if is_large && self.conns.budget.is_link_crowded(self.mailboxes.large_bytes(cpu)) {
             return false;
         }
         self.mailboxes.try_send(cpu, RecordKind::Frame, |out| {
+            if is_large {
+                // Growing for the chain would copy the command.
+                out.reserve(task.bytes.len() + PASSED_OVERHEAD_BYTES);
+            }
             frames::encode_passed(out, token, task, connection);
             out.extend_from_slice(&chain.0);
         })

@@ -12,6 +12,7 @@
 //! # Threads
 //! Each end of a mailbox belongs to one CPU; the doorbell is shared.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -192,8 +193,8 @@ impl Link {
         self.broadcast_bytes_max = (BROADCAST_BYTES_MAX / link_count).max(BROADCAST_SHARE_MIN);
     }
 
-    /// Sends a record, or changes nothing.
-    pub(crate) fn try_send(&mut self, kind: RecordKind, bytes: &[u8]) -> Result<(), LinkFull> {
+    /// Sends a record, or changes nothing. An owned one is copied only into the ring.
+    pub(crate) fn try_send<'a>(&mut self, kind: RecordKind, bytes: impl Into<Cow<'a, [u8]>>) -> Result<(), LinkFull> {
         if self.backlog_bytes - self.broadcast_bytes >= RING_BYTES {
             return Err(LinkFull);
         }
@@ -202,8 +203,8 @@ impl Link {
     }
 
     /// Sends a record now or as soon as there is room: answers must not be lost.
-    pub(crate) fn send(&mut self, kind: RecordKind, bytes: &[u8]) {
-        self.enqueue(kind, Class::Unicast, bytes);
+    pub(crate) fn send<'a>(&mut self, kind: RecordKind, bytes: impl Into<Cow<'a, [u8]>>) {
+        self.enqueue(kind, Class::Unicast, bytes.into());
     }
 
     /// As [`Link::send`], for a record that no request bounds. The other CPU gets either it or an overflow record.
@@ -212,9 +213,9 @@ impl Link {
             return;
         } else if self.broadcast_bytes >= self.broadcast_bytes_max {
             self.has_overflow = true;
-            return self.send(RecordKind::Overflow, &[]);
+            return self.send(RecordKind::Overflow, Vec::<u8>::new());
         }
-        self.enqueue(kind, Class::Broadcast, bytes);
+        self.enqueue(kind, Class::Broadcast, Cow::Borrowed(bytes));
     }
 
     /// Whether publishers wait for the other CPU.
@@ -225,31 +226,37 @@ impl Link {
         self.pressure.holds(now, congestion)
     }
 
-    fn enqueue(&mut self, kind: RecordKind, class: Class, bytes: &[u8]) {
-        if self.has_backlog() || self.push(kind, class, bytes).is_err() {
-            let queued = Queued { kind, bytes: bytes.to_vec(), class };
-            self.backlog_bytes += bytes.len();
+    fn enqueue(&mut self, kind: RecordKind, class: Class, bytes: Cow<'_, [u8]>) {
+        let pushed = if self.has_backlog() { Err(bytes) } else { self.push(kind, class, bytes) };
+        if let Err(bytes) = pushed {
+            let queued = Queued { kind, bytes: bytes.into_owned(), class };
+            self.backlog_bytes += queued.bytes.len();
             self.broadcast_bytes += queued.broadcast_bytes();
             self.backlog.push_back(queued);
         }
     }
 
-    fn push(&mut self, kind: RecordKind, class: Class, bytes: &[u8]) -> Result<(), LinkFull> {
+    /// Returns the bytes if there is no room.
+    fn push<'a>(&mut self, kind: RecordKind, class: Class, bytes: Cow<'a, [u8]>) -> Result<(), Cow<'a, [u8]>> {
         let tag = [kind as u8];
         if bytes.len() + tag.len() <= self.outgoing.record_bytes_max() {
-            self.outgoing.try_push(&[&tag, bytes]).map_err(|_| LinkFull)?;
+            if self.outgoing.try_push(&[tag.as_slice(), &*bytes]).is_err() {
+                return Err(bytes);
+            }
         } else {
             // Relaxed: as in `large_bytes`.
             let is_over_budget = matches!(class, Class::Broadcast)
                 && self.outgoing_large.broadcast_bytes.load(Ordering::Relaxed) >= LARGE_BROADCAST_BYTES_MAX;
             if is_over_budget || self.outgoing_large.queue.is_full() {
-                return Err(LinkFull);
+                return Err(bytes);
             }
             // This end is the only one that adds, so there is still room after the announcement has gone through.
-            self.outgoing.try_push(&[&[RecordKind::Large as u8]]).map_err(|_| LinkFull)?;
+            if self.outgoing.try_push(&[&[RecordKind::Large as u8]]).is_err() {
+                return Err(bytes);
+            }
             // Relaxed: a tally that nothing else depends on; the other end takes away what it finds in the queue later.
             self.outgoing_large.bytes.fetch_add(bytes.len(), Ordering::Relaxed);
-            let large = Queued { kind, bytes: bytes.to_vec(), class };
+            let large = Queued { kind, bytes: bytes.into_owned(), class };
             self.outgoing_large.broadcast_bytes.fetch_add(large.broadcast_bytes(), Ordering::Relaxed);
             let added = self.outgoing_large.queue.push(large);
             assert!(added.is_ok(), "only this CPU adds long records, and there was room");
@@ -290,13 +297,15 @@ impl Link {
     /// Sends what waited, and rings the bell if something was sent. Once a turn.
     pub(crate) fn flush(&mut self, from: CpuId) {
         while let Some(queued) = self.backlog.pop_front() {
-            if self.push(queued.kind, queued.class, &queued.bytes).is_err() {
-                self.backlog.push_front(queued);
+            let (len, broadcast_bytes) = (queued.bytes.len(), queued.broadcast_bytes());
+            let Queued { kind, bytes, class } = queued;
+            if let Err(bytes) = self.push(kind, class, Cow::Owned(bytes)) {
+                self.backlog.push_front(Queued { kind, bytes: bytes.into_owned(), class });
                 break;
             }
-            self.backlog_bytes -= queued.bytes.len();
-            self.broadcast_bytes -= queued.broadcast_bytes();
-            self.has_overflow &= queued.kind != RecordKind::Overflow;
+            self.backlog_bytes -= len;
+            self.broadcast_bytes -= broadcast_bytes;
+            self.has_overflow &= kind != RecordKind::Overflow;
         }
         if core::mem::take(&mut self.is_unannounced) {
             self.bell.ring(from);
@@ -352,6 +361,20 @@ mod tests {
         assert_eq!(receive(&mut two), expected);
         assert_eq!(one.large_bytes(), 0);
         assert!(receive(&mut one).is_empty());
+    }
+
+    #[test]
+    fn an_owned_large_record_is_not_copied_even_if_it_waits() {
+        let (mut one, mut two) = pair();
+        while !one.has_backlog() {
+            one.send(RecordKind::Frame, vec![1_u8; 64 << 10]);
+        }
+        let large = vec![7_u8; RING_BYTES];
+        let address = large.as_ptr();
+        one.send(RecordKind::Log, large);
+        assert!(receive(&mut two).iter().all(|(kind, _)| *kind == RecordKind::Frame));
+        one.flush(CpuId(0));
+        assert_eq!(receive(&mut two).last().map(|(_, bytes)| bytes.as_ptr()), Some(address));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The links of one CPU to the others. A record is the sender's number in two bytes, then a frame.
 
+use std::borrow::Cow;
+
 use quorate_engine::ids::CpuId;
 use quorate_engine::time::Instant;
 
@@ -25,6 +27,12 @@ fn link_to(links: &mut [Link], cpu: CpuId) -> &mut Link {
     links.iter_mut().find(|link| link.cpu == cpu).expect("every CPU has a link to every other")
 }
 
+/// Lends an encoded record, or gives it away if its buffer is too large to keep.
+#[inline]
+fn hand_over(record: &mut Vec<u8>) -> Cow<'_, [u8]> {
+    if record.len() > KEPT_BYTES_MAX { Cow::Owned(std::mem::take(record)) } else { Cow::Borrowed(record.as_slice()) }
+}
+
 impl Mailboxes {
     pub(crate) fn new(own: CpuId, mut links: Vec<Link>) -> Self {
         let count = links.len();
@@ -41,14 +49,14 @@ impl Mailboxes {
     /// Sends a frame that must not be lost.
     pub(crate) fn send(&mut self, cpu: CpuId, kind: RecordKind, frame: impl FnOnce(&mut Vec<u8>)) {
         self.encode(frame);
-        link_to(&mut self.links, cpu).send(kind, &self.record);
+        link_to(&mut self.links, cpu).send(kind, hand_over(&mut self.record));
     }
 
     /// Sends a frame if there is room; returns whether there was.
     #[must_use]
     pub(crate) fn try_send(&mut self, cpu: CpuId, kind: RecordKind, frame: impl FnOnce(&mut Vec<u8>)) -> bool {
         self.encode(frame);
-        link_to(&mut self.links, cpu).try_send(kind, &self.record).is_ok()
+        link_to(&mut self.links, cpu).try_send(kind, hand_over(&mut self.record)).is_ok()
     }
 
     /// Sends a frame to every other CPU. One that is too far behind gets [`RecordKind::Overflow`] instead.
