@@ -79,7 +79,11 @@ impl UringTransport {
         }
         if handler.outbox().reading(index) == Delivery::Hold {
             slot.held = Some(held);
-        } else if held.has_ended {
+            return;
+        }
+        // A connection that is closing discards the rest.
+        self.held_bytes -= held.len_bytes();
+        if held.has_ended {
             self.on_end(index, handler);
         } else {
             self.review_reading(index, handler.outbox());
