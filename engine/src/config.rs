@@ -63,6 +63,9 @@ pub struct Config {
     pub answer_bytes_max: usize,
     /// Most requests that wait on this CPU at one time.
     pub waiters_max: usize,
+    /// Memory for the copies of requests in flight that may have to be sent again, in bytes. The last one may exceed it, but all
+    /// together take at most 16 MiB.
+    pub resend_bytes: usize,
     /// Most bytes of entries in flight to one peer for one group.
     pub window_bytes: usize,
     /// Most bytes of entries in one message.
@@ -117,6 +120,7 @@ impl Default for Config {
             segment_bytes: 64 << 10,
             memory_bytes_max: 4 << 30,
             cache_bytes: 0,
+            resend_bytes: 16 << 20,
             tells_agreed: false,
             key_bytes_max: 64 << 10,
             value_bytes_max: 1 << 20,

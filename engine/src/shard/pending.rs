@@ -89,7 +89,8 @@ impl<O: Copy> Pending<O> {
         Self {
             own,
             // Room for the requests that wait in the engine, and as many elsewhere.
-            router: Router::new(own.node, slots, settings.request_timeout, settings.waiters_max.saturating_mul(2)),
+            router: Router::new(own.node, slots, settings.request_timeout, settings.waiters_max.saturating_mul(2))
+                .with_resend_bytes(settings.resend_bytes),
             gathers: Gathers::new(settings.waiters_max),
             polls: Polls::new(),
             held: HeldReplies::new(settings.request_timeout),

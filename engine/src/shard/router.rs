@@ -180,6 +180,12 @@ impl<O: Copy> Router<O> {
         }
     }
 
+    /// Sets [`Config::resend_bytes`](crate::config::Config::resend_bytes).
+    pub(crate) fn with_resend_bytes(mut self, bytes: usize) -> Self {
+        self.requests.limit_copies(bytes);
+        self
+    }
+
     /// Requests for a leader whose link is down are parked from now on, although its connection may look open.
     pub(crate) fn set_distances(&mut self, distances: Arc<Distances>) {
         self.distances = distances;

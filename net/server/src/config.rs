@@ -389,4 +389,15 @@ mod tests {
         };
         assert_eq!([128 << 20, 144 << 20, u64::MAX].map(resident_max), [None, Some(144 << 20), None]);
     }
+
+    #[test]
+    fn buffers_shrink_with_the_resident_limit_of_each_cpu() {
+        let shrunk = |(limit, cpus): (&str, u16)| {
+            let text = format!("[cluster]\nreplicas = 1\n[node]\nid = 1\ncpus = {cpus}\nresident_max = '{limit}'\n");
+            let settings = Config::from_text("node.toml", &text).build().unwrap();
+            (settings.buffer_divisor(), settings.is_memory_scarce())
+        };
+        let cases = [("1 MiB", 1), ("256 MiB", 4), ("256 MiB", 1), ("1 GiB", 1), ("2 GiB", 4)];
+        assert_eq!(cases.map(shrunk), [(8, true), (8, true), (2, true), (1, true), (1, false)]);
+    }
 }

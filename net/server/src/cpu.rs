@@ -92,6 +92,7 @@ const LIGHT_LOAD_MAX: usize = 8 * CLIENT_LOAD;
 /// Short input of a connection that is owed this many replies is the tail of a pipeline.
 const LONE_OWED_MAX: usize = 64;
 /// Each CPU of a node with several publishes this many values, or up to twice as many, for the others to read. They take 4 MiB.
+/// A low `node.resident_max` allows fewer.
 const PUBLISHED_LEN: usize = 32 << 10;
 
 /// The state of one event loop.
@@ -142,7 +143,7 @@ impl Cpu {
         }
         engine.set_evaluator(Arc::new(Interpreter::new(&shared, &facts)), facts.settings.script_time());
         if facts.cpu_count > 1 {
-            for (group, reader) in engine.begin_offers(PUBLISHED_LEN) {
+            for (group, reader) in engine.begin_offers(PUBLISHED_LEN / facts.settings.buffer_divisor()) {
                 shared.lines[group.0 as usize].set(reader).expect("a group lives on one CPU");
             }
         }

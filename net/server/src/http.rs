@@ -89,10 +89,11 @@ pub(crate) fn start(
     }
     let head_bytes_max = HEAD_BYTES + 2 * CURSOR_BYTES_PER_PARTITION * usize::from(facts.settings.cluster().partitions);
     let request_timeout = facts.settings.limits().request_timeout;
+    let divisor = facts.settings.buffer_divisor();
     Service::start("http", listener, move |acceptor| async move {
         let node = Arc::clone(&shared);
         let _guard = node.panic_guard();
-        let hub = Hub::new(Arc::clone(&shared), request_timeout);
+        let hub = Hub::new(Arc::clone(&shared), request_timeout, divisor);
         Rc::new(Gateway { settings, shared, hub, readers_max, head_bytes_max }).serve(acceptor, connections_max).await;
     })
 }

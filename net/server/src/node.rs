@@ -266,8 +266,9 @@ impl Node {
         let shared = Arc::new(Shared::new(&facts, &bells, sink_queue));
         shared.security.load()?;
         shared.security.keyring().open(&facts.settings)?;
-        // The log memory is touched now. A cluster that serves may have other nodes on these processors.
-        if birth != Birth::Create {
+        // The log memory is touched now. A cluster that serves may have other nodes on these processors. And huge pages
+        // would make about 5 MiB of unused memory resident for each CPU.
+        if birth != Birth::Create || facts.settings.is_memory_scarce() {
             huge_pages::disable();
         }
         let mut links: Vec<Vec<Link>> = cpus.iter().map(|_| Vec::new()).collect();

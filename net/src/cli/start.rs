@@ -57,7 +57,7 @@ pub(super) fn run(machines: Machines, arguments: &Arguments) -> Result<Exit, Fai
         // With its default of 2, it would return memory only in whole huge pages.
         mimalloc::option_set(mimalloc::sys::mi_option_allow_thp, 1);
     }
-    delay_purging();
+    delay_purging(&settings);
     // Before the node, which frees much while it loads its saved data.
     start_purging(settings.clone());
     let birth = match (arguments.create, arguments.restore) {
@@ -115,15 +115,16 @@ fn stop_on_failure(handle: Handle) -> std::io::Result<()> {
 }
 
 /// Leaves returning memory to [`purge_memory`]. Otherwise a data thread that frees a block would return all that is due.
+///
+/// Where memory is scarce, the thread that frees a large block returns that block: the purge thread may be late.
 #[expect(unsafe_code, reason = "the allocator has no safe wrapper for this")]
-fn delay_purging() {
+fn delay_purging(settings: &Settings) {
     use std::ffi::c_long;
 
     use mimalloc::sys::{mi_option_arena_purge_immediate_size, mi_option_purge_delay, mi_option_set_default};
     const DELAY_MS: c_long = 60_000;
-    /// No block is so large that it is returned at once.
-    const IMMEDIATE_KIB: c_long = c_long::MAX;
-    for (option, value) in [(mi_option_purge_delay, DELAY_MS), (mi_option_arena_purge_immediate_size, IMMEDIATE_KIB)] {
+    let immediate_kib = if settings.is_memory_scarce() { 4 << 10 } else { c_long::MAX };
+    for (option, value) in [(mi_option_purge_delay, DELAY_MS), (mi_option_arena_purge_immediate_size, immediate_kib)] {
         // SAFETY: the option exists, and the node's threads have not started.
         unsafe { mi_option_set_default(option, value) };
     }

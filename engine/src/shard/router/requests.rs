@@ -58,6 +58,8 @@ pub(super) struct Requests<O> {
     remote_len: usize,
     blocking_len: usize,
     kept_bytes: usize,
+    /// No copy is added once they take this much.
+    kept_bytes_limit: usize,
     lanes: Lanes,
     numbers: Numbers,
 }
@@ -110,9 +112,14 @@ impl<O: Copy> Requests<O> {
             remote_len: 0,
             blocking_len: 0,
             kept_bytes: 0,
+            kept_bytes_limit: KEPT_BYTES_MAX,
             lanes: Lanes::new(partition_count),
             numbers: Numbers::new(partition_count),
         }
+    }
+
+    pub(super) fn limit_copies(&mut self, bytes: usize) {
+        self.kept_bytes_limit = bytes.min(KEPT_BYTES_MAX);
     }
 
     /// Names a request; `None` if there are too many. `deadline`: when to give up on a remote executor.
@@ -300,7 +307,9 @@ impl<O: Copy> Requests<O> {
     #[inline]
     pub(super) fn keep_copy(&mut self, token: Token, task: &Task<'_>, until: Instant) {
         let row = &mut self.rows[index_of(token)];
-        if self.kept_bytes + task.bytes.len() <= KEPT_BYTES_MAX {
+        let total = self.kept_bytes + task.bytes.len();
+        // The last copy may exceed the limit, so that a large write can be resent at any node.
+        if total <= self.kept_bytes_limit || (self.kept_bytes < self.kept_bytes_limit && total <= KEPT_BYTES_MAX) {
             row.kept.set(task);
             row.kept_until = Some(until);
             self.kept_bytes += task.bytes.len();
@@ -487,6 +496,8 @@ fn index_of(token: Token) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::slots::slot_of;
+    use crate::machine::command::{Command, Op};
 
     fn in_flight(executor: Executor) -> InFlight<()> {
         InFlight { origin: (), executor, effect: Effect::Write, group: GroupId(0) }
@@ -515,6 +526,26 @@ mod tests {
         assert_ne!(key, again);
         assert_eq!(requests.take(key), None);
         assert!(requests.take(again).is_some());
+    }
+
+    #[test]
+    fn copies_exceed_their_limit_by_at_most_one_request() {
+        const LIMIT: usize = 10_000;
+        let (mut rng, mut requests) = (fastrand::Rng::with_seed(1), Requests::new(1000, 4));
+        requests.limit_copies(LIMIT);
+        let (mut tokens, mut refusal_count) = (Vec::new(), 0);
+        for _ in 0..1000 {
+            tokens.retain(|token| rng.u8(..8) > 0 || requests.take(*token).is_none());
+            let (value, mut write) = (vec![7; rng.usize(..2 * LIMIT)], Vec::new());
+            Command { value: &value, ..Command::new(Op::Set, b"k") }.encode_into(&mut write);
+            let before: usize = tokens.iter().filter_map(|token| Some(requests.kept(*token)?.len_bytes())).sum();
+            let token = requests.add(in_flight(Executor::Here), Instant(0)).expect("room");
+            requests.keep_copy(token, &Task::new(GroupId(0), slot_of(b"k"), &write), Instant(1));
+            assert_eq!(requests.kept(token).is_some(), before < LIMIT, "with {before} bytes");
+            refusal_count += usize::from(before >= LIMIT);
+            tokens.push(token);
+        }
+        assert!(refusal_count > 0);
     }
 
     #[test]

@@ -232,6 +232,22 @@ impl Settings {
         if let Value::Size(bytes) = self.value(KeyId::NodeResidentMax)? { Some(*bytes) } else { None }
     }
 
+    /// Returns by how much `node.resident_max` divides the bounds of the buffers that no budget counts, from 1 to 8.
+    pub(crate) fn buffer_divisor(&self) -> usize {
+        /// With this much for each CPU, they have their full size.
+        const AMPLE_BYTES: u64 = 512 << 20;
+        let ample = AMPLE_BYTES * u64::from(self.node().cpus.count());
+        let divisor = self.resident_bytes_max().and_then(|limit| ample.checked_div(limit)).unwrap_or(1);
+        usize::try_from(divisor).unwrap_or(usize::MAX).clamp(1, 8)
+    }
+
+    /// Whether `node.resident_max` is too low for the unused parts of huge pages, or for the freed copies of large requests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_memory_scarce(&self) -> bool {
+        self.resident_bytes_max().is_some_and(|limit| limit <= 1 << 30)
+    }
+
     pub(crate) fn slowlog_after(&self) -> Duration {
         if let Some(Value::Span(span)) = self.value(KeyId::ClientsSlowlogAfter) { *span } else { Duration::MAX }
     }

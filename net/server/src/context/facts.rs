@@ -294,6 +294,7 @@ fn engine_config(settings: &Settings, cpu_count: u16) -> EngineConfig {
             .output_bytes_max
             .min(wire::BodyLimits::DEFAULT.reply_bytes_max as usize - REPLY_HEAD_BYTES),
         waiters_max: limits.waiters_len_max,
+        resend_bytes: default.resend_bytes / settings.buffer_divisor(),
         window_bytes: usize::try_from(settings.replication().window_bytes).unwrap_or(usize::MAX),
         copy_rate: usize::try_from(settings.replication().copy_rate).unwrap_or(usize::MAX),
         has_adaptive_copy_rate: !settings.is_explicit(KeyId::CopyRate),

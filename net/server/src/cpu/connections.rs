@@ -72,13 +72,13 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    pub(super) fn new(transport: &TransportSettings, pool: Arc<InputPool>) -> Self {
+    pub(super) fn new(transport: &TransportSettings, pool: Arc<InputPool>, buffer_divisor: usize) -> Self {
         Self {
             table: Conns::default(),
             outbox: Outbox::new(transport),
             lanes: Lanes::new(transport),
             backlog: Backlog::new(),
-            budget: Budget::new(transport),
+            budget: Budget::new(transport).with_divisor(buffer_divisor),
             intake: Intake::new(pool),
             progress: Progress::new(),
             admission: Admission::new(transport.connections_max as usize),
@@ -192,6 +192,12 @@ impl Connections {
     #[must_use]
     pub(super) fn try_send(&mut self, conn: ConnId, encode: impl FnOnce(&mut Vec<u8>)) -> bool {
         self.outbox.buffer(conn).map(|buffer| encode(buffer.as_vec())).is_ok()
+    }
+
+    /// As [`Connections::try_send`], for a request that goes to its leader.
+    #[inline]
+    pub(super) fn try_forward(&mut self, conn: ConnId, encode: impl FnOnce(&mut Vec<u8>)) -> bool {
+        self.outbox.buffer_within(conn, self.budget.forwarded_bytes_max()).map(|buffer| encode(buffer.as_vec())).is_ok()
     }
 
     /// Appends a frame that must not be lost. A connection that does not read is closed when its buffer is full.

@@ -53,8 +53,8 @@ pub(crate) struct Front {
 
 impl Front {
     pub(super) fn new(env: Env, links: Vec<Link>, transport: &TransportSettings) -> Self {
-        let (conns, peers) =
-            (Connections::new(transport, env.shared.memory.input_pool()), Peers::new(&env.facts, &env.members));
+        let conns = Connections::new(transport, env.shared.memory.input_pool(), env.facts.settings.buffer_divisor());
+        let peers = Peers::new(&env.facts, &env.members);
         let mailboxes = Mailboxes::new(env.id, links);
         let (subscriptions, listings, loading, events, kills) = Default::default();
         Self { env, conns, peers, mailboxes, subscriptions, listings, loading, load: 0, events, kills, switch_count: 0 }

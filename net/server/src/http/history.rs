@@ -4,7 +4,7 @@
 //! The last entry is a mark, unless there are none. Indexes are never reused.
 //!
 //! # Bounds
-//! [`BYTES_MAX`], or one page if that is larger. The oldest entries are discarded, whoever has yet to read them.
+//! Its part of [`BYTES_MAX`], or one page if that is larger. The oldest entries are discarded, whoever has yet to read them.
 
 use std::collections::VecDeque;
 
@@ -21,12 +21,12 @@ const CURSOR_BYTES_PER_GROUP: usize = 64;
 /// How many marks a reader that has caught up is compared with. It is nearly always past one of the last few.
 const MARKS_SEARCHED: usize = 256;
 
-#[derive(Default)]
 pub(super) struct History {
     entries: VecDeque<Entry>,
     /// The index of the oldest entry.
     first: u64,
     bytes: usize,
+    bytes_max: usize,
 }
 
 enum Entry {
@@ -73,20 +73,25 @@ pub(super) struct Chunk {
 }
 
 impl History {
+    /// Returns an empty history that takes the usual memory divided by `divisor`.
+    pub(super) fn new(divisor: usize) -> Self {
+        Self { entries: VecDeque::new(), first: 0, bytes: 0, bytes_max: BYTES_MAX / divisor }
+    }
+
     pub(super) fn append(&mut self, events: Vec<Event>, mark: Mark) {
         let page_first = self.end();
         for entry in events.into_iter().map(Entry::Event).chain([Entry::Mark(mark)]) {
             self.bytes += entry.bytes();
             self.entries.push_back(entry);
         }
-        while self.bytes > BYTES_MAX && self.first < page_first {
+        while self.bytes > self.bytes_max && self.first < page_first {
             self.bytes -= self.entries.pop_front().map_or(0, |entry| entry.bytes());
             self.first += 1;
         }
     }
 
     pub(super) fn clear(&mut self) {
-        *self = Self { first: self.end(), ..Self::default() };
+        *self = Self { entries: VecDeque::new(), first: self.end(), bytes: 0, bytes_max: self.bytes_max };
     }
 
     /// Returns the index of the next entry.
@@ -235,7 +240,7 @@ mod tests {
 
     #[test]
     fn a_reader_between_two_marks_gets_each_later_change_once() {
-        let mut history = History::default();
+        let mut history = History::new(1);
         append(&mut history, &[], [1, 1]);
         append(&mut history, &[(0, 2), (0, 3), (1, 2)], [3, 2]);
         assert!(history.join_at(cursor([0, 3]), 0).is_none(), "it would miss a change");
@@ -248,8 +253,20 @@ mod tests {
     }
 
     #[test]
+    fn it_keeps_its_part_of_the_memory_or_one_page() {
+        let (mut rng, mut history) = (fastrand::Rng::with_seed(1), History::new(BYTES_MAX / 4096));
+        history.clear();
+        for index in 1..200 {
+            let page_first = history.end();
+            append(&mut history, &vec![(0, index); rng.usize(..60)], [index, 1]);
+            let bytes: usize = history.entries.iter().map(Entry::bytes).sum();
+            assert!(history.first <= page_first && (bytes <= 4096 || history.first == page_first), "{bytes} bytes");
+        }
+    }
+
+    #[test]
     fn only_the_last_chunk_of_a_page_has_its_id() {
-        let mut history = History::default();
+        let mut history = History::new(1);
         let mut position = history.join_now();
         append(&mut history, &[(0, 1), (1, 1)], [1, 1]);
         let chunks = [(); 3].map(|()| history.read(&mut position, b"", 1).unwrap().into_text());

@@ -50,6 +50,7 @@ pub(super) struct Hub {
     failing_since: Cell<Option<Instant>>,
     catch_up_reads: Semaphore,
     catch_up_bytes: Semaphore,
+    catch_up_bytes_max: usize,
 }
 
 /// Keeps the shared read running for a prefix.
@@ -76,18 +77,21 @@ pub(super) struct PageSize {
 }
 
 impl Hub {
-    pub(super) fn new(shared: Arc<Shared>, request_timeout: Duration) -> Self {
+    /// Its buffers take their usual memory divided by `divisor`.
+    pub(super) fn new(shared: Arc<Shared>, request_timeout: Duration, divisor: usize) -> Self {
+        let catch_up_bytes_max = CATCH_UP_BYTES_MAX / divisor;
         Self {
             shared,
             request_timeout,
-            history: RefCell::default(),
-            ids: RefCell::new(Ids::new()),
+            history: RefCell::new(History::new(divisor)),
+            ids: RefCell::new(Ids::new(divisor)),
             prefixes: RefCell::default(),
             prefixes_changed: Notify::new(),
             woken: Notify::new(),
             failing_since: Cell::new(None),
             catch_up_reads: Semaphore::new(CATCH_UP_READS_MAX),
-            catch_up_bytes: Semaphore::new(CATCH_UP_BYTES_MAX),
+            catch_up_bytes: Semaphore::new(catch_up_bytes_max),
+            catch_up_bytes_max,
         }
     }
 
@@ -124,13 +128,15 @@ impl Hub {
         let page_bytes = page.events.iter().map(|event| event.line.len()).sum();
         size.record(page_bytes);
         // Readers that stall with larger pages must leave memory for the others.
-        let has_room = self.catch_up_bytes.available_permits() > CATCH_UP_BYTES_MAX / 2;
+        let has_room = self.catch_up_bytes.available_permits() > self.catch_up_bytes_max / 2;
         size.grow_from(if has_room && page_bytes <= LARGE_PAGE_BYTES / 2 { page.events.len() } else { 0 });
         Ok(page)
     }
 
     /// Accounts for memory that a catching-up reader holds; `None` if all such readers together hold too much.
     pub(super) fn try_reserve(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+        // A page that only a smaller budget would refuse takes all of it, or its reader could never catch up.
+        let bytes = if bytes <= CATCH_UP_BYTES_MAX { bytes.min(self.catch_up_bytes_max) } else { bytes };
         self.catch_up_bytes.try_acquire_many(u32::try_from(bytes).ok()?).ok()
     }
 

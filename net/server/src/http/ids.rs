@@ -4,7 +4,7 @@
 //! cursors differ in few groups, so most are stored as a difference from an earlier one.
 //!
 //! # Bounds
-//! [`BYTES_MAX`], or one series if that is larger. The oldest names are forgotten first.
+//! Its part of [`BYTES_MAX`], or one series if that is larger. The oldest names are forgotten first.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, RandomState};
@@ -23,6 +23,7 @@ pub(super) struct Ids {
     base: Cursor,
     next: u64,
     bytes: usize,
+    bytes_max: usize,
 }
 
 /// Cursors with consecutive numbers, as differences from the first.
@@ -41,9 +42,17 @@ pub(super) struct Name {
 }
 
 impl Ids {
-    pub(super) fn new() -> Self {
+    /// Returns ids that take the usual memory divided by `divisor`.
+    pub(super) fn new(divisor: usize) -> Self {
         let issuer = RandomState::new().hash_one(0);
-        Self { issuer, series: VecDeque::new(), base: Cursor::default(), next: 0, bytes: 0 }
+        Self {
+            issuer,
+            series: VecDeque::new(),
+            base: Cursor::default(),
+            next: 0,
+            bytes: 0,
+            bytes_max: BYTES_MAX / divisor,
+        }
     }
 
     /// Returns the id of a cursor, whose `text` is given too.
@@ -88,7 +97,7 @@ impl Ids {
         series.bytes += bytes;
         self.bytes += bytes;
         self.next += 1;
-        while self.bytes > BYTES_MAX && self.series.len() > 1 {
+        while self.bytes > self.bytes_max && self.series.len() > 1 {
             self.bytes -= self.series.pop_front().map_or(0, |series| series.bytes);
         }
     }
@@ -122,19 +131,19 @@ mod tests {
     #[test]
     fn the_default_number_of_groups_needs_no_name() {
         let cursor = cursor(0..64, 64, 1 << 40);
-        assert_eq!(Ids::new().issue(&cursor, &cursor.to_string()), cursor.to_string());
+        assert_eq!(Ids::new(1).issue(&cursor, &cursor.to_string()), cursor.to_string());
     }
 
     #[test]
     fn a_name_leads_to_its_cursor_only_where_it_was_issued() {
-        let mut ids = Ids::new();
+        let mut ids = Ids::new(1);
         // Groups also come and go.
         let cursors: Vec<Cursor> = (0..100).map(|step| cursor(step / 10..200 + step / 7, step, 7)).collect();
         let names: Vec<Name> = cursors.iter().map(|cursor| issue(&mut ids, cursor)).collect();
         assert!((2..50).contains(&ids.series.len()));
         assert_eq!(issue(&mut ids, &cursors[99]), names[99]);
         assert_eq!(names.iter().map(|name| ids.resolve(*name).unwrap()).collect::<Vec<_>>(), cursors);
-        let mut other = Ids::new();
+        let mut other = Ids::new(1);
         issue(&mut other, &cursors[0]);
         assert_eq!((other.resolve(names[0]), ids.resolve(Name { number: u64::MAX, ..names[0] })), (None, None));
     }
@@ -142,9 +151,9 @@ mod tests {
     #[test]
     #[ignore = "slow; `.ci/run` runs it"]
     fn the_oldest_names_are_forgotten() {
-        let (mut ids, cursors) = (Ids::new(), [2, 3, 4].map(|index| cursor(0..4096, 4096, index)));
+        let (mut ids, cursors) = (Ids::new(2), [2, 3, 4].map(|index| cursor(0..4096, 4096, index)));
         let names: Vec<Name> = cursors.iter().cycle().take(300).map(|cursor| issue(&mut ids, cursor)).collect();
-        assert!(ids.bytes <= BYTES_MAX);
+        assert!(ids.bytes <= BYTES_MAX / 2);
         assert_eq!((ids.resolve(names[0]), ids.resolve(names[299])), (None, Some(cursors[2].clone())));
     }
 }

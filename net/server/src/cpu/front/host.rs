@@ -95,13 +95,13 @@ impl Host<Origin> for Front {
                 frames::encode_task(out, token, task, task.hops + 1);
             });
         }
-        if is_announced && !self.conns.try_send(conn, |out| frames::encode_chain(out, token, chain)) {
+        if is_announced && !self.conns.try_forward(conn, |out| frames::encode_chain(out, token, chain)) {
             return false;
         }
         if Sources::are_in(&task.command) {
             return sources::forward(&mut self.conns, conn, token, task);
         }
-        self.conns.try_send(conn, |out| frames::encode_task(out, token, task, task.hops + 1))
+        self.conns.try_forward(conn, |out| frames::encode_task(out, token, task, task.hops + 1))
     }
 
     fn send_query(&mut self, conn: ConnId, query: &Command<'_>) {

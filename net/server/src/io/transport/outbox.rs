@@ -131,13 +131,19 @@ impl Outbox {
     /// until [`drained`](super::Handler::drained), answer `-OVERLOAD`, or close.
     #[inline]
     pub fn buffer(&mut self, conn: ConnId) -> Result<&mut SendBuffer, Refused> {
-        self.output_of(conn, true)
+        self.output_of(conn, true, self.limits.each)
+    }
+
+    /// As [`buffer`](Self::buffer), with `bytes_max` in place of `send_bytes_max`.
+    #[inline]
+    pub(crate) fn buffer_within(&mut self, conn: ConnId, bytes_max: usize) -> Result<&mut SendBuffer, Refused> {
+        self.output_of(conn, true, bytes_max)
     }
 
     /// As [`buffer`](Self::buffer), but the message may wait until [`uncork`](Self::uncork) is called.
     #[inline]
     pub(crate) fn corked_buffer(&mut self, conn: ConnId) -> Result<&mut SendBuffer, Refused> {
-        self.output_of(conn, false)
+        self.output_of(conn, false, self.limits.each)
     }
 
     /// Schedules the output of `conn` for the next flush.
@@ -149,17 +155,17 @@ impl Outbox {
     }
 
     #[inline]
-    fn output_of(&mut self, conn: ConnId, needs_flush: bool) -> Result<&mut SendBuffer, Refused> {
+    fn output_of(&mut self, conn: ConnId, needs_flush: bool, bytes_max: usize) -> Result<&mut SendBuffer, Refused> {
         let entry = self.entries.get_mut(conn.index()).ok_or(Refused::Gone)?;
         if entry.generation != conn.generation || entry.phase != Phase::Live {
             return Err(Refused::Gone);
         }
         let queued = entry.queued();
-        if queued >= self.limits.each
-            && queued - self.limits.each >= entry.exempt
+        if queued >= bytes_max
+            && queued - bytes_max >= entry.exempt
             && !quorate_engine::planted::is(quorate_engine::planted::common::OUTBOX_UNBOUNDED)
         {
-            return Err(Refused::Full { queued, limit: self.limits.each });
+            return Err(Refused::Full { queued, limit: bytes_max });
         }
         if entry.counted > 0 && self.total >= self.limits.all && !entry.is_preferred {
             return Err(Refused::Full { queued: self.total, limit: self.limits.all });
