@@ -74,11 +74,16 @@ impl UringTransport {
         {
             self.stats.events += 1;
             self.stats.bytes += piece.len() as u64;
+            self.held_bytes -= piece.len();
             layer::deliver_unless_reset(handler, slot.id, slot.socket.as_ref(), &piece);
         }
         if handler.outbox().reading(index) == Delivery::Hold {
             slot.held = Some(held);
-        } else if held.has_ended {
+            return;
+        }
+        // A connection that is closing discards the rest.
+        self.held_bytes -= held.len_bytes();
+        if held.has_ended {
             self.on_end(index, handler);
         } else {
             self.review_reading(index, handler.outbox());
@@ -146,6 +151,7 @@ impl UringTransport {
             Delivery::Hold => {
                 let held = slot.held.get_or_insert_with(|| Box::new(Held::default()));
                 held.pieces.push_back(self.receive.filled(buffer, len).to_vec());
+                self.record_held(len, handler.outbox());
             }
             Delivery::Discard => {}
         }
