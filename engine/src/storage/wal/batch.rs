@@ -14,11 +14,10 @@
 //! Then come the records, and zeros up to a whole block, so that no later write tears it. Numbers are little-endian. The place is
 //! the log's stamp, the file's number and the offset, so a batch that was copied from elsewhere is not valid.
 
-use crc32c::{crc32c, crc32c_append};
-
 use super::record::Head;
 use super::tail::{SECTOR_BYTES, Tail, has_blank_sector};
 use super::{FORMAT, WalError};
+use crate::util::sync::hardware::{crc32c, crc32c_append};
 
 /// Batches begin at multiples of it.
 pub const BLOCK_BYTES: usize = 4096;

@@ -24,11 +24,10 @@
 
 use core::fmt::Debug;
 
-use crc32c::{crc32c, crc32c_append};
-
 use super::files::{Disk, End, Writer, Written, find_end};
 use super::{BLOCK_BYTES, Batch, Tail, WalError};
 use crate::base::planted::{self, durability};
+use crate::util::sync::hardware::{crc32c, crc32c_append};
 
 const FORMAT: u64 = u64::from_le_bytes(*b"QRING\0\0\x01");
 const HEADER_BYTES: usize = 64;

@@ -106,27 +106,33 @@ fn touch_at<T: ?Sized>(value: &T, offset: usize) {
 #[inline(always)]
 #[must_use]
 pub fn crc32c(bytes: &[u8]) -> u32 {
+    crc32c_append(0, bytes)
+}
+
+/// Continues `checksum`, the [`crc32c()`] of earlier bytes, over `bytes`.
+#[inline(always)]
+pub(crate) fn crc32c_append(checksum: u32, bytes: &[u8]) -> u32 {
     #[cfg(target_arch = "x86_64")]
     if bytes.len() < 1024 && std::arch::is_x86_feature_detected!("sse4.2") {
         // SAFETY: the processor has SSE 4.2.
-        return unsafe { short_crc32c(u32::MAX, bytes) };
+        return unsafe { short_crc32c(!checksum, bytes) };
     }
-    long_crc32c(bytes)
+    long_crc32c(checksum, bytes)
 }
 
-fn long_crc32c(bytes: &[u8]) -> u32 {
+fn long_crc32c(checksum: u32, bytes: &[u8]) -> u32 {
     #[cfg(target_arch = "x86_64")]
     if std::arch::is_x86_feature_detected!("sse4.2") && std::arch::is_x86_feature_detected!("pclmulqdq") {
         // SAFETY: the processor has both features.
-        return unsafe { interleaved_crc32c(bytes) };
+        return unsafe { interleaved_crc32c(!checksum, bytes) };
     }
-    crc32c::crc32c(bytes)
+    crc32c::crc32c_append(checksum, bytes)
 }
 
 /// Sums three lanes at once, because the instruction takes three cycles and can start in each.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "sse4.2,pclmulqdq")]
-fn interleaved_crc32c(bytes: &[u8]) -> u32 {
+fn interleaved_crc32c(start: u32, bytes: &[u8]) -> u32 {
     use core::arch::x86_64::{_mm_clmulepi64_si128, _mm_crc32_u64, _mm_cvtsi64_si128, _mm_cvtsi128_si64};
     const LANE_BYTES: usize = 128;
     const FACTORS: [i64; 2] = [shift_factor(2 * LANE_BYTES), shift_factor(LANE_BYTES)];
@@ -135,7 +141,7 @@ fn interleaved_crc32c(bytes: &[u8]) -> u32 {
         _mm_cvtsi128_si64(product).cast_unsigned()
     };
     let (blocks, rest) = bytes.as_chunks::<{ 3 * LANE_BYTES }>();
-    let mut sum = u64::from(u32::MAX);
+    let mut sum = u64::from(start);
     for block in blocks {
         let (words, lane_len) = (block.as_chunks::<8>().0, LANE_BYTES / 8);
         let (mut second, mut third) = (0, 0);
@@ -190,6 +196,8 @@ mod tests {
         let bytes: Vec<u8> = (0..=u8::MAX).cycle().map(|byte| byte.wrapping_mul(151)).take(1600).collect();
         for (start, end) in (0..8).flat_map(|start| (start..bytes.len()).map(move |end| (start, end))) {
             assert_eq!(super::crc32c(&bytes[start..end]), crc32c::crc32c(&bytes[start..end]), "{start}..{end}");
+            let continued = super::crc32c_append(super::crc32c(&bytes[..start]), &bytes[start..end]);
+            assert_eq!(continued, crc32c::crc32c(&bytes[..end]), "{start}..{end}");
         }
     }
 }
