@@ -58,6 +58,14 @@ pub struct Limits {
     pub slice_bytes: usize,
 }
 
+impl Limits {
+    /// Returns the size at which a batch takes no more of a backlog, on a CPU with `log_bytes` of log memory.
+    #[must_use]
+    pub fn batch_bytes(self, log_bytes: usize) -> usize {
+        (log_bytes / BATCHES_PER_LOG).max(SLICES_PER_BATCH * self.slice_bytes)
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Self { interval: Duration::from_millis(10), file_bytes: 64 << 20, slice_bytes: 32 << 10 }
@@ -202,7 +210,7 @@ impl Recorder {
             lag: LagMeter::default(),
             probe_at: None,
             log_bytes_max: SLICES_PER_BATCH * limits.slice_bytes,
-            batch_bytes: (engine.settings().log_bytes / BATCHES_PER_LOG).max(SLICES_PER_BATCH * limits.slice_bytes),
+            batch_bytes: limits.batch_bytes(engine.settings().log_bytes),
             file_bytes: end.offset(),
             end,
         }

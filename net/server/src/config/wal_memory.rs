@@ -1,5 +1,7 @@
 //! The memory of a node's write-ahead logs, which `node.memory_max` does not count.
 
+use quorate_engine::wal::Limits;
+
 use super::check::size;
 use super::{Config, Durability, KeyId, Settings, Value};
 
@@ -13,7 +15,7 @@ pub(crate) fn ring_bytes(log_bytes: usize) -> usize {
 pub(crate) struct WalMemory {
     /// Resident from the start.
     pub(crate) ring_bytes: u64,
-    /// What the batches take under load. Each CPU collects one while another is written, and ends one at an eighth of its log memory.
+    /// What the batches take under load. Each CPU collects one while another is written.
     pub(crate) batch_bytes: u64,
 }
 
@@ -39,13 +41,14 @@ impl WalMemory {
 
     fn new(durability: Durability, log_bytes: u64, cpu_count: u16) -> Self {
         let cpus = u64::from(cpu_count.max(1));
-        let share = log_bytes / cpus;
+        let share = usize::try_from(log_bytes / cpus).unwrap_or(usize::MAX);
         let ring = match durability {
             Durability::Memory => return Self::default(),
-            Durability::Async => ring_bytes(usize::try_from(share).unwrap_or(usize::MAX)) as u64,
+            Durability::Async => ring_bytes(share) as u64,
             Durability::Sync => 0,
         };
-        Self { ring_bytes: cpus * ring, batch_bytes: cpus * (share / 4).max(ring) }
+        let batches = 2 * Limits::default().batch_bytes(share) as u64;
+        Self { ring_bytes: cpus * ring, batch_bytes: cpus * batches.max(ring) }
     }
 
     pub(crate) fn total_bytes(self) -> u64 {
