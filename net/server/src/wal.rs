@@ -6,6 +6,7 @@
 //! ```
 
 pub mod dir;
+mod direct;
 pub mod disk;
 pub mod manifest;
 mod mapping;

@@ -30,8 +30,9 @@ pub(super) const LAYOUT_BITS: core::ops::Range<usize> = 32..160;
 /// A buffer of records that are written and synced together.
 #[derive(Debug)]
 pub struct Batch {
-    /// Room for the header, and the records.
+    /// From `start` on, room for the header, and the records.
     bytes: Vec<u8>,
+    start: usize,
     /// Whether it is the first of a new file.
     pub(crate) begins_file: bool,
     /// Whether its file needs no earlier one from now on.
@@ -54,11 +55,19 @@ pub(super) struct Header {
 
 impl Default for Batch {
     fn default() -> Self {
-        Self { bytes: vec![0; HEADER_BYTES], begins_file: false, ends_checkpoint: false }
+        Self { bytes: vec![0; HEADER_BYTES], start: 0, begins_file: false, ends_checkpoint: false }
     }
 }
 
 impl Batch {
+    /// Returns an empty batch whose memory is aligned to a block until it outgrows `capacity`. Direct I/O needs that.
+    fn aligned(capacity: usize) -> Self {
+        let mut bytes: Vec<u8> = Vec::with_capacity(capacity);
+        let start = bytes.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+        bytes.resize(start + HEADER_BYTES, 0);
+        Self { bytes, start, begins_file: false, ends_checkpoint: false }
+    }
+
     /// Adds a record whose body `write` appends to the buffer it is given.
     pub(crate) fn push<T>(&mut self, head: &Head, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         head.encode(&mut self.bytes, write)
@@ -72,49 +81,49 @@ impl Batch {
     /// Returns its records.
     #[must_use]
     pub fn records(&self) -> &[u8] {
-        &self.bytes[HEADER_BYTES..]
+        &self.bytes[self.start + HEADER_BYTES..]
     }
 
     /// Makes room for so many more bytes. Unlike `realloc`, it copies only the records, not all the capacity.
     pub(crate) fn reserve(&mut self, bytes: usize) {
         if self.bytes.capacity() - self.bytes.len() < bytes {
-            let mut grown = Vec::with_capacity(self.bytes.len() + bytes);
-            grown.extend_from_slice(&self.bytes);
-            self.bytes = grown;
+            let mut grown = Self::aligned(BLOCK_BYTES + self.bytes.len() + bytes);
+            grown.extend(self.records());
+            (self.bytes, self.start) = (grown.bytes, grown.start);
         }
     }
 
     /// Takes back the records that follow the first `records_bytes`.
     pub(crate) fn truncate(&mut self, records_bytes: usize) {
-        self.bytes.truncate(HEADER_BYTES + records_bytes);
+        self.bytes.truncate(self.start + HEADER_BYTES + records_bytes);
     }
 
     /// Returns how many bytes it takes in a file.
     pub(crate) fn padded_len(&self) -> u64 {
-        self.bytes.len().next_multiple_of(BLOCK_BYTES) as u64
+        (self.bytes.len() - self.start).next_multiple_of(BLOCK_BYTES) as u64
     }
 
     /// Empties it, and keeps at most `bytes_max` of its memory.
     pub(crate) fn clear(&mut self, bytes_max: usize) {
-        self.bytes.truncate(HEADER_BYTES);
+        self.truncate(0);
         if self.bytes.capacity() > bytes_max / 16 && self.bytes.capacity() != bytes_max {
             // Growing or shrinking it would copy megabytes in one turn. A new buffer is resident only as far as it is used.
-            self.bytes = Vec::with_capacity(bytes_max);
-            self.bytes.resize(HEADER_BYTES, 0);
+            *self = Self::aligned(bytes_max);
         }
         (self.begins_file, self.ends_checkpoint) = (false, false);
     }
 
     /// Returns the bytes to write. It takes no record afterwards.
     pub(super) fn seal(&mut self, place: Place, is_last: bool, file_bytes: u64) -> &[u8] {
-        let is_dense = !self.bytes.get(SECTOR_BYTES..).is_some_and(has_blank_sector);
+        let is_dense = !self.bytes.get(self.start + SECTOR_BYTES..).is_some_and(has_blank_sector);
         let (flags, len) = ([is_last, is_dense].map(u8::from), self.records().len() as u64);
         let fields: [&[u8]; 5] = [&MAGIC, &FORMAT.to_le_bytes(), &flags, &len.to_le_bytes(), &file_bytes.to_le_bytes()];
-        self.bytes[4..HEADER_BYTES].iter_mut().zip(fields.into_iter().flatten()).for_each(|(to, from)| *to = *from);
-        self.bytes.resize(self.bytes.len().next_multiple_of(BLOCK_BYTES), 0);
-        let checksum = place.checksum(&self.bytes);
-        self.bytes[..4].copy_from_slice(&checksum.to_le_bytes());
-        &self.bytes
+        self.bytes.resize(self.start + (self.bytes.len() - self.start).next_multiple_of(BLOCK_BYTES), 0);
+        let bytes = &mut self.bytes[self.start..];
+        bytes[4..HEADER_BYTES].iter_mut().zip(fields.into_iter().flatten()).for_each(|(to, from)| *to = *from);
+        let checksum = place.checksum(bytes);
+        bytes[..4].copy_from_slice(&checksum.to_le_bytes());
+        bytes
     }
 }
 
@@ -161,5 +170,29 @@ impl Header {
 
     pub(super) fn records(self, batch: &[u8]) -> &[u8] {
         &batch[HEADER_BYTES..][..self.records_bytes]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_buffer_is_aligned_and_seals_the_same_bytes() {
+        let (place, records) = (Place { stamp: 1, file: 2, offset: 0 }, [7; 5000]);
+        let [mut plain, mut reserved, mut reused] = [(); 3].map(|()| Batch::default());
+        plain.extend(&records);
+        reserved.extend(&records[..100]);
+        reserved.reserve(1 << 16);
+        reserved.extend(&records[100..]);
+        reused.extend(&records);
+        reused.clear(1 << 16);
+        reused.extend(&records);
+        let expected = plain.seal(place, false, 0);
+        for mut batch in [reserved, reused] {
+            assert_eq!((batch.records(), batch.padded_len()), (&records[..], expected.len() as u64));
+            let sealed = batch.seal(place, false, 0);
+            assert_eq!((sealed.as_ptr().addr() % BLOCK_BYTES, sealed), (0, expected));
+        }
     }
 }

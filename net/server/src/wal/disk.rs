@@ -177,7 +177,11 @@ impl Disk for FileDisk {
     fn write(&mut self, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let is_running_batch = self.may_wait.is_some() && bytes.len() >= BLOCK_BYTES;
         let (open, end) = (self.open(file, true)?, offset + bytes.len() as u64);
-        open.file.write_all_at(bytes, offset)?;
+        if is_running_batch {
+            super::direct::write_blocks(&open.file, bytes, offset)?;
+        } else {
+            open.file.write_all_at(bytes, offset)?;
+        }
         if bytes.len() > ZEROS.len() / 8 {
             open.zeros_due_at = end + ZEROS.len() as u64;
         } else if is_running_batch && end > open.zeros_due_at {
