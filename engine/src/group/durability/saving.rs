@@ -180,10 +180,14 @@ impl Group {
         batch.push(&Head::Description(self.id()), |out| serde_json::to_writer(out, &description).expect("plain data"));
     }
 
-    pub(crate) fn encode_renewals(&self) -> Vec<u8> {
-        let mut renewals = Vec::new();
-        self.replica.state.renewals().tell(0, &mut renewals);
-        renewals
+    /// Records the renewals since the last call, or all if that is wanted or needed.
+    pub(crate) fn record_renewals(&mut self, wants_all: bool, batch: &mut Batch) {
+        let (group, renewals) = (self.id(), self.replica.state.renewals_mut());
+        let changes = renewals.take_changes().filter(|_| !wants_all);
+        batch.push(&Head::Renewals { group, is_all: changes.is_none() }, |out| match &changes {
+            Some(changes) => out.extend_from_slice(changes),
+            None => renewals.tell(0, out),
+        });
     }
 
     /// Only a replica that is new to the write-ahead log includes the entries that it has applied, and only if its log has at most

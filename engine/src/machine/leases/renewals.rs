@@ -28,6 +28,8 @@ use crate::machine::keys::key::Key;
 
 /// The maximum number of holders with unlogged renewals.
 pub const RENEWALS_MAX: usize = 1024;
+/// If more changes than this wait for the write-ahead log, it gets the whole table instead.
+const CHANGES_BYTES_MAX: usize = 32 << 10;
 
 /// The time of each lease holder's latest renewal.
 #[derive(Debug, Default, Hash)]
@@ -35,6 +37,8 @@ pub(crate) struct Renewals {
     holders: BTreeMap<Key, Heard>,
     /// The last number given.
     last: u64,
+    /// The encoded renewals since [`Renewals::take_changes`]. `None` before that, or if merging them would not give this table.
+    changes: Option<Vec<u8>>,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -84,7 +88,7 @@ impl Renewals {
             return None;
         }
         self.last += 1;
-        self.holders.insert(Key::new(holder), Heard { at, number: self.last, count: Some(count) });
+        self.insert(holder, Heard { at, number: self.last, count: Some(count) });
         Some(self.last)
     }
 
@@ -99,17 +103,22 @@ impl Renewals {
     pub(in crate::machine) fn forget(&mut self, holder: &[u8], time: LogTime) {
         if self.heard_at(holder).is_some_and(|at| at <= time) {
             self.holders.remove(holder);
+            self.changes = None;
         }
     }
 
     /// Forgets all holders but these.
     pub(in crate::machine) fn retain(&mut self, is_known: impl Fn(&[u8]) -> bool) {
+        let len = self.holders.len();
         self.holders.retain(|holder, _| is_known(holder.as_bytes()));
+        if self.holders.len() < len {
+            self.changes = None;
+        }
     }
 
     /// Starts a leadership. Any known renewal may have been confirmed, so all become number 1. Returns the last number.
     pub(crate) fn lead(&mut self) -> u64 {
-        self.last = u64::from(!self.is_empty());
+        (self.last, self.changes) = (u64::from(!self.is_empty()), None);
         for heard in self.holders.values_mut() {
             let at = if planted::is(planted::common::TAKEOVER_RENEWS_LEASES) {
                 heard.at.after(nanos(LEASE_TTL_MAX))
@@ -130,21 +139,34 @@ impl Renewals {
 
     fn record(&mut self, holder: &[u8], at: LogTime) {
         let at = self.heard_at(holder).map_or(at, |known| known.max(at));
-        self.holders.insert(Key::new(holder), Heard { at, number: 1, count: None });
+        self.insert(holder, Heard { at, number: 1, count: None });
+    }
+
+    fn insert(&mut self, holder: &[u8], heard: Heard) {
+        let before = self.holders.insert(Key::new(holder), heard).map(|before| before.at);
+        let Some(changes) = self.changes.as_mut().filter(|_| before != Some(heard.at)) else { return };
+        encode_renewal(changes, holder, heard.at);
+        if before > Some(heard.at) || changes.len() > CHANGES_BYTES_MAX {
+            self.changes = None;
+        }
+    }
+
+    /// Returns the renewals that give this table when merged into that of the last call, or `None` if that needs all of them.
+    pub(crate) fn take_changes(&mut self) -> Option<Vec<u8>> {
+        self.changes.replace(Vec::new())
     }
 
     /// Encodes all renewals after `number`.
     pub(crate) fn tell(&self, number: u64, out: &mut Vec<u8>) {
         for (holder, heard) in self.holders.iter().filter(|(_, heard)| heard.number > number) {
-            push_item(out, holder.as_bytes());
-            push_item(out, &heard.at.0.to_le_bytes());
+            encode_renewal(out, holder.as_bytes(), heard.at);
         }
     }
 
     /// Merges renewals from another replica. With `is_all` they are the leader's full set, and replace the local one.
     pub(crate) fn hear(&mut self, told: &[u8], is_all: bool) {
         if is_all {
-            self.holders.clear();
+            self.retain(|_| false);
         }
         decode_renewals(told).for_each(|(holder, at)| self.record(holder, at));
     }
@@ -158,17 +180,9 @@ pub fn is_valid(told: &[u8]) -> bool {
     pairs.map(|(holder, _)| 4 + holder.len() + 4 + size_of::<LogTime>()).sum::<usize>() == told.len()
 }
 
-/// Returns the renewals that turn `known` into `all` when merged, or `None` if merging cannot do that.
-pub(crate) fn added(known: &[u8], all: &[u8]) -> Option<Vec<u8>> {
-    let (mut known, mut added) = (decode_renewals(known).peekable(), Vec::new());
-    for (holder, at) in decode_renewals(all) {
-        match known.next_if(|(other, _)| *other == holder) {
-            Some((_, before)) if before > at => return None,
-            Some((_, before)) if before == at => {}
-            Some(_) | None => [holder, &at.0.to_le_bytes()].into_iter().for_each(|item| push_item(&mut added, item)),
-        }
-    }
-    known.peek().is_none().then_some(added)
+fn encode_renewal(out: &mut Vec<u8>, holder: &[u8], at: LogTime) {
+    push_item(out, holder);
+    push_item(out, &at.0.to_le_bytes());
 }
 
 fn decode_renewals(told: &[u8]) -> impl Iterator<Item = (&[u8], LogTime)> {
@@ -216,12 +230,26 @@ mod tests {
         let mut renewals = Renewals::default();
         renewals.note(b"A", LogTime(5), 1);
         renewals.note(b"C", LogTime(5), 1);
-        let known = told(&renewals, 0);
+        assert_eq!(renewals.take_changes(), None);
         renewals.note(b"B", LogTime(6), 1);
         renewals.note(b"C", LogTime(7), 1);
-        assert_eq!(added(&known, &told(&renewals, 0)), Some(told(&renewals, 2)));
-        renewals.forget(b"A", LogTime(9));
-        assert_eq!(added(&known, &told(&renewals, 0)), None);
+        renewals.hear(&told(&renewals, 0), false);
+        let mut expected = Vec::new();
+        encode_renewal(&mut expected, b"B", LogTime(6));
+        encode_renewal(&mut expected, b"C", LogTime(7));
+        assert_eq!(renewals.take_changes(), Some(expected));
+        let needs_all: [fn(&mut Renewals); 5] = [
+            |it| it.forget(b"A", LogTime(9)),
+            |it| it.retain(|holder| holder != b"B"),
+            |it| _ = it.note(b"C", LogTime(6), 1),
+            |it| it.hear(&[], true),
+            |it| (0..CHANGES_BYTES_MAX as u64 / 8).for_each(|at| _ = it.note(b"D", LogTime(at), 1)),
+        ];
+        for change in needs_all {
+            change(&mut renewals);
+            assert_eq!(renewals.take_changes(), None);
+            assert_eq!(renewals.take_changes(), Some(Vec::new()));
+        }
     }
 
     #[test]

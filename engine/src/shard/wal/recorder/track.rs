@@ -5,16 +5,14 @@ use crate::base::time::Instant;
 use crate::group::output::Withheld;
 use crate::group::{Group, Marks, Shared};
 use crate::machine::custom::Instances;
-use crate::machine::leases::renewals;
 use crate::machine::snapshot::SnapshotSender;
 use crate::storage::wal::Batch;
-use crate::storage::wal::record::Head;
 
 #[derive(Debug)]
 pub(super) struct Track {
     id: GroupId,
     replica: Recorded,
-    /// Whether a [`Head::Groups`] names it. Until then a recovery takes its sources instead.
+    /// Whether a [list of groups](crate::storage::wal::record::Head::Groups) names it. Until then a recovery takes its sources instead.
     is_listed: bool,
     /// The checkpoint in progress.
     cursor: Option<SnapshotSender>,
@@ -22,7 +20,6 @@ pub(super) struct Track {
     omitted: Option<String>,
     /// The group as it was recorded last, by this process.
     marks: Option<Marks>,
-    renewals: Vec<u8>,
     /// What waits for the next batch, if that has a change that others rely on.
     next: Option<Vec<Withheld>>,
     /// The same for what has been recorded, and is neither in the ring nor synced.
@@ -52,9 +49,9 @@ pub(super) enum Change {
 
 impl Track {
     pub(super) fn new(group: &Group) -> Self {
-        let (is_listed, (cursor, marks, renewals, next, in_flight)) = (group.is_recorded(), Default::default());
+        let (is_listed, (cursor, marks, next, in_flight)) = (group.is_recorded(), Default::default());
         let replica = if is_listed { Recorded::Current } else { Recorded::None };
-        Self { id: group.id(), replica, is_listed, cursor, omitted: None, marks, renewals, next, in_flight }
+        Self { id: group.id(), replica, is_listed, cursor, omitted: None, marks, next, in_flight }
     }
 
     pub(super) fn id(&self) -> GroupId {
@@ -120,9 +117,9 @@ impl Track {
         let has_other_terms = saved.is_none_or(|saved| marks.has_other_terms_than(saved));
         if self.replica == Recorded::Current && has_other_terms {
             group.record_description(shared, now, batch);
-            self.record_renewals(group, true, batch);
+            group.record_renewals(true, batch);
         } else if self.replica == Recorded::Current && saved.is_some_and(|saved| marks.has_other_renewals_than(saved)) {
-            self.record_renewals(group, false, batch);
+            group.record_renewals(false, batch);
         }
     }
 
@@ -196,12 +193,5 @@ impl Track {
         let Some((marks, waiting)) = self.in_flight.take() else { return false };
         waiting.into_iter().for_each(|message| shared.outputs.release(message));
         group.on_synced(shared, now, marks)
-    }
-
-    fn record_renewals(&mut self, group: &Group, wants_all: bool, batch: &mut Batch) {
-        let known = core::mem::replace(&mut self.renewals, group.encode_renewals());
-        let added = if wants_all { None } else { renewals::added(&known, &self.renewals) };
-        let head = Head::Renewals { group: self.id, is_all: added.is_none() };
-        batch.push(&head, |out| out.extend_from_slice(added.as_ref().unwrap_or(&self.renewals)));
     }
 }
