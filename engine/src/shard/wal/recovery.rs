@@ -211,7 +211,7 @@ impl<F: Fn(GroupId) -> bool> Reading<'_, F> {
                 }
                 if let Some(Group { replica, .. }) = self.groups.get_mut(&group).filter(|_| is_continued) {
                     replica.extend(after, body, commit)?;
-                    replica.apply_committed();
+                    replica.apply_full_block();
                 }
                 self.trim(body.len());
             }
@@ -234,6 +234,7 @@ impl<F: Fn(GroupId) -> bool> Reading<'_, F> {
         self.new_bytes += new_bytes;
         if self.new_bytes > self.settings.log_bytes / 8 {
             self.new_bytes = 0;
+            self.groups.values_mut().for_each(|group| group.replica.apply_committed());
             let applied_bytes: usize = self.replicas_mut().map(|replica| replica.applied_bytes()).sum();
             if applied_bytes > self.settings.log_bytes {
                 self.replicas_mut().for_each(Replayed::trim);
@@ -252,6 +253,7 @@ impl Group {
     fn finish(self, id: GroupId, settings: &Settings) -> Result<SavedGroup, WalError> {
         let Self { mut replica, has_digest, description, renewals } = self;
         let description = description.ok_or(WalError::Damaged("a group has no description"))?;
+        replica.apply_committed();
         let is_sound = has_digest.is_some() && !description.is_corrupt();
         if !is_sound {
             *replica.state_mut() = State::new(replica.slots()).with_machines(settings.machines());

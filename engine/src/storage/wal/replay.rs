@@ -9,6 +9,7 @@ use crate::config::Settings;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::custom::Instances;
+use crate::machine::keys::kv::KeyPrefetcher;
 use crate::machine::state::State;
 use crate::protocol::entry::{Entries, Entry, EntryKind, StoredEntries};
 use crate::storage::log::{Log, LogFull, count_segments};
@@ -19,6 +20,8 @@ const BAD_LOG: WalError = WalError::Damaged("a log is malformed");
 const BAD_STATE: WalError = WalError::Damaged("a part of the state is malformed");
 /// So many bytes of applied entries become a block.
 const BLOCK_BYTES_MIN: usize = 256 << 10;
+/// The keys of so many entries are loaded into the processor's cache at once.
+const WINDOW_LEN: usize = 32;
 
 #[derive(Debug)]
 pub(crate) struct Replayed {
@@ -107,6 +110,14 @@ impl Replayed {
         self.apply_through(self.commit);
     }
 
+    /// As [`Replayed::apply_committed`], once the entries fill a block. A log alternates between its groups every few entries, and
+    /// applying them in that order would miss the processor's cache for each.
+    pub(crate) fn apply_full_block(&mut self) {
+        if self.entries.len() >= BLOCK_BYTES_MIN {
+            self.apply_committed();
+        }
+    }
+
     /// Returns how many bytes of its entries only spare a peer the copy of the state.
     pub(crate) fn applied_bytes(&self) -> usize {
         self.blocks.iter().map(Vec::len).sum::<usize>() + self.applied_bytes
@@ -167,13 +178,20 @@ impl Replayed {
 
     pub(crate) fn apply_through(&mut self, through: LogIndex) {
         let unapplied = StoredEntries::new(&self.entries[self.applied_bytes..]);
-        for entry in unapplied.take_while(|entry| entry.id().index <= through) {
-            apply(&mut self.state, &entry, &mut AnswerSink::discard());
-            (self.applied, self.time) = (entry.id(), entry.time());
-            self.applied_bytes += entry.raw().len();
+        let mut due = unapplied.take_while(|entry| entry.id().index <= through);
+        loop {
+            prefetch_keys(&self.state, due.clone().take(WINDOW_LEN));
+            for entry in due.by_ref().take(WINDOW_LEN) {
+                apply(&mut self.state, &entry, &mut AnswerSink::discard());
+                (self.applied, self.time) = (entry.id(), entry.time());
+                self.applied_bytes += entry.raw().len();
+            }
+            self.state.clear_notifications();
+            drop(core::mem::take(self.state.garbage_mut()));
+            if due.clone().next().is_none() {
+                break;
+            }
         }
-        self.state.clear_notifications();
-        drop(core::mem::take(self.state.garbage_mut()));
         self.close_block();
     }
 
@@ -192,6 +210,18 @@ impl Replayed {
         let is_tight = block.capacity() - block.len() <= block.len() / 8;
         self.blocks.push(if is_tight { block } else { Vec::from(block.as_slice()) });
     }
+}
+
+/// Loads the keys that entries are about to write, so that their cache misses overlap.
+fn prefetch_keys<'a>(state: &State, entries: impl Iterator<Item = Entry<'a>>) {
+    let (kv, mut keys) = (state.keys_in_progress(), KeyPrefetcher::new());
+    for entry in entries.filter(|entry| entry.kind() == EntryKind::Command) {
+        if let Some(key) = Command::key_in(entry.body()) {
+            kv.prefetch_sums(entry.slot());
+            keys.push(kv, entry.slot(), key);
+        }
+    }
+    keys.flush();
 }
 
 /// Drops whole entries until `bytes` are gone or none is left, and advances `base`. Returns how many bytes they had.
