@@ -30,6 +30,9 @@ use crate::wal::disk::FileDisk;
 use crate::wal::manifest::{self, Manifest};
 
 const RETRY_EVERY: Duration = Duration::from_millis(100);
+/// The core drops a resumption until it has a leader and the old process is silent. After a crash of all nodes, clients wait for
+/// that. Only voters retry this often, so that a large cluster does not flood the election.
+const VOTER_RESUMES_EVERY: Duration = Duration::from_millis(10);
 const FOREIGN_BACKUP: &str = "this node has restored a backup, but the cluster exists already or its other nodes have restored another \
      one; restore the same backup on every node before the first start, or delete this directory to join empty";
 const OUTDATED: &str = "the saved data is out of date, and this node starts empty: since then it has run elsewhere or from a copy, \
@@ -98,7 +101,8 @@ impl Registration {
 
     pub(super) fn tick(&mut self, env: &Env, net: &mut Network, core: &mut LocalCore, upgrade: &Upgrade) {
         if self.wake_at(core, upgrade).is_some_and(|at| at <= env.now) {
-            self.retry_at = env.now.saturating_add(RETRY_EVERY);
+            let is_resuming_voter = self.found.is_some() && core.voter().is_some();
+            self.retry_at = env.now.saturating_add(if is_resuming_voter { VOTER_RESUMES_EVERY } else { RETRY_EVERY });
             if let Err(error) = self.claim() {
                 return env.shared.fail(FailureKind::Storage, error.to_string());
             }

@@ -12,6 +12,7 @@
 //! Reconnects back off from 20 ms, doubling up to 1 s, counted from the last failure on this node's monotonic clock. A
 //! connection that lasts under a second counts as a failure. Otherwise two processes with the same node id would
 //! displace each other's connections in a tight loop. A new incarnation that the core makes a learner is dialled at once.
+//! If a node answers that it is starting, the back-off begins only after twice the suspicion time.
 
 pub(super) mod drops;
 pub(super) mod lanes;
@@ -155,7 +156,12 @@ impl Peers {
     /// Records that a node has rejected a handshake as it does while it starts. Returns whether that is now worth a warning.
     pub(crate) fn on_too_early(&mut self, facts: &Facts, node: NodeId, now: Instant) -> bool {
         let suspicion = facts.settings.replication().suspicion;
-        self.find(node).is_some_and(|node| node.rejections.record(now, suspicion))
+        let Some(node) = self.find(node) else { return false };
+        let is_fault = node.rejections.record(now, suspicion);
+        if node.rejections.are_brief(suspicion) {
+            node.retry_after = RETRY_FIRST;
+        }
+        is_fault
     }
 
     /// Notes an attempt that failed.
@@ -457,6 +463,18 @@ mod tests {
             peers.on_dropped(dialled);
             peers.on_failed(NodeId(2), dialled, Instant(0));
             assert!(peers.to_dial(&facts, CPU, Instant(0).saturating_add(RETRY_FIRST)).contains(&(NodeId(2), CPU)));
+        }
+    }
+
+    #[test]
+    fn a_starting_node_is_dialled_without_backing_off_until_that_takes_too_long() {
+        let (facts, mut peers, _) = node_1();
+        for ms in (0..600).step_by(100) {
+            let now = Instant(ms * 1_000_000);
+            peers.on_too_early(&facts, NodeId(2), now);
+            peers.on_not_dialled(NodeId(2), now);
+            let is_dialled = peers.to_dial(&facts, CPU, now.saturating_add(RETRY_FIRST)).contains(&(NodeId(2), CPU));
+            assert_eq!(is_dialled, ms <= 300, "after {ms} ms");
         }
     }
 

@@ -26,6 +26,11 @@ impl Rejections {
         let was_reported = std::mem::replace(&mut self.is_reported, is_late);
         is_late && !was_reported
     }
+
+    /// Whether they have only just begun. A peer that has crashed usually registers after one suspicion time.
+    pub(super) fn are_brief(&self, suspicion: Duration) -> bool {
+        self.span.is_some_and(|(first, last)| last.since(first) <= 2 * suspicion)
+    }
 }
 
 #[cfg(test)]
