@@ -107,19 +107,21 @@ impl Trial {
     }
 
     /// Returns the figures in which the default mode is compared with `memory`, each with its name.
-    fn measure_loads(&self, nodes: &Nodes) -> Result<[(&'static str, f64); 4]> {
+    fn measure_loads(&self, nodes: &Nodes) -> Result<[(&'static str, f64); 5]> {
         let paced = Arrival::Rate { per_second: self.rate, spacing: Spacing::Even };
         let p99_us = self.comparison.measure(&mut nodes.generator(WINDOW, self.keys)?, paced)?.p99_us;
-        let rate = |clients: u32, window: u32| {
-            let driver = RespDriver::connect(&nodes.resp_address(1), clients as usize, VALUE, Promise::Reply)?;
+        let connect =
+            |clients: u32| RespDriver::connect(&nodes.resp_address(1), clients as usize, VALUE, Promise::Reply);
+        let rate = |driver: RespDriver, window: u32| {
             let mut generator = resp_generator(driver.with_keys(self.keys));
             anyhow::Ok(self.comparison.measure(&mut generator, Arrival::Window(window))?.per_second)
         };
         Ok([
             ("async, paced, p99 us", p99_us),
-            ("async, SET, 1 client, writes/s", rate(1, 1)?),
-            ("async, SET, 50 clients, writes/s", rate(CLIENTS, CLIENTS)?),
-            ("async, SET, pipeline of 512, writes/s", rate(1, WINDOW)?),
+            ("async, SET, 1 client, writes/s", rate(connect(1)?, 1)?),
+            ("async, SET, 50 clients, writes/s", rate(connect(CLIENTS)?, CLIENTS)?),
+            ("async, SET, pipeline of 512, writes/s", rate(connect(1)?, WINDOW)?),
+            ("async, INCR, pipeline of 512, writes/s", rate(connect(1)?.incrementing(), WINDOW)?),
         ])
     }
 

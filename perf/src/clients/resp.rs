@@ -1,4 +1,4 @@
-//! The RESP driver: pipelined SETs with a chosen replication guarantee. Every reply is checked.
+//! The RESP driver: pipelined SETs or INCRs with a chosen replication guarantee. Every reply is checked.
 //!
 //! The same code drives Quorate and Redis. The guarantee comes with the SET's own reply (Quorate, or Redis without one)
 //! or from `WAIT`, sent after every SET or once for all SETs since the last `WAIT` was answered. A request then
@@ -38,7 +38,7 @@ pub struct RespDriver {
     connections: Vec<Pipeline>,
     /// None with a single connection.
     readiness: Option<Readiness>,
-    set: SetCommand,
+    write: WriteCommand,
     wait: Vec<u8>,
     promise: Promise,
     next: usize,
@@ -62,26 +62,31 @@ impl RespDriver {
             Promise::Reply => Vec::new(),
             Promise::WaitEach(replicas) | Promise::WaitBatch(replicas) => encode(&["WAIT", &replicas.to_string(), "0"]),
         };
-        Ok(Self { connections, readiness, set: SetCommand::new("", value), wait, promise, next: 0, refusal: None })
+        Ok(Self { connections, readiness, write: WriteCommand::set("", value), wait, promise, next: 0, refusal: None })
     }
 
     /// Writes keys that begin with `prefix` over a connection that has logged in.
     pub(crate) fn over(connection: Connection, prefix: &str, value: &[u8]) -> Self {
-        let (connections, set) = (vec![Pipeline::new(connection)], SetCommand::new(prefix, value));
-        Self { connections, readiness: None, set, wait: Vec::new(), promise: Promise::Reply, next: 0, refusal: None }
+        let (connections, write) = (vec![Pipeline::new(connection)], WriteCommand::set(prefix, value));
+        Self { connections, readiness: None, write, wait: Vec::new(), promise: Promise::Reply, next: 0, refusal: None }
     }
 
     /// Returns the number at the end of the key that a request writes.
     pub(crate) fn key_number(&self, request: RequestId) -> u64 {
-        request.0 % self.set.keys
+        request.0 % self.write.keys
     }
 
     /// Writes this many keys in turn, at least one, instead of a thousand.
     #[must_use]
     pub fn with_keys(mut self, keys: u64) -> Self {
         assert!(keys > 0, "a write has a key");
-        self.set.keys = keys;
+        self.write.keys = keys;
         self
+    }
+
+    /// Sends `INCR` instead of `SET`.
+    pub(crate) fn incrementing(self) -> Self {
+        Self { write: WriteCommand::incr(self.write.keys), ..self }
     }
 
     /// Sends `WAITAOF` for the primary and this many replicas instead of `WAIT`.
@@ -96,7 +101,7 @@ impl Driver for RespDriver {
         if !pipeline.connection.has_room() {
             return Ok(Admission::Full);
         }
-        pipeline.connection.queue(self.set.with_key_of(request));
+        pipeline.connection.queue(self.write.with_key_of(request));
         if matches!(self.promise, Promise::WaitEach(_)) {
             pipeline.connection.queue(&self.wait);
         }
@@ -189,7 +194,11 @@ impl Pipeline {
             let Some(request) = self.sent.pop_front() else {
                 return Err(DriverError::Malformed { protocol: PROTOCOL, what: "unsolicited reply" });
             };
-            let outcome = if reply == Reply::Simple(b"OK") { Outcome::Done } else { Outcome::Refused };
+            let outcome = if matches!(reply, Reply::Simple(b"OK") | Reply::Integer(1..)) {
+                Outcome::Done
+            } else {
+                Outcome::Refused
+            };
             let completion = Completion { request, outcome };
             match promise {
                 Promise::Reply => completions.push(completion),
@@ -219,17 +228,17 @@ fn is_kept(promise: Promise, reply: &Reply<'_>) -> bool {
     }
 }
 
-/// An encoded SET whose key is written in place.
+/// An encoded SET or INCR whose key is written in place.
 #[derive(Debug)]
-struct SetCommand {
+struct WriteCommand {
     bytes: Vec<u8>,
     key_at: usize,
     /// Keys written in turn.
     keys: u64,
 }
 
-impl SetCommand {
-    fn new(prefix: &str, value: &[u8]) -> Self {
+impl WriteCommand {
+    fn set(prefix: &str, value: &[u8]) -> Self {
         let mut bytes = format!("*3\r\n$3\r\nSET\r\n${}\r\n{prefix}", prefix.len() + KEY_BYTES).into_bytes();
         let key_at = bytes.len();
         bytes.extend_from_slice(&[0; KEY_BYTES]);
@@ -237,6 +246,12 @@ impl SetCommand {
         bytes.extend_from_slice(value);
         bytes.extend_from_slice(b"\r\n");
         Self { bytes, key_at, keys: KEYS }
+    }
+
+    /// Its keys differ from those of a SET, whose values are no numbers.
+    fn incr(keys: u64) -> Self {
+        let bytes = encode(&["INCR", &format!("count:{}", "0".repeat(KEY_BYTES))]);
+        Self { key_at: bytes.len() - KEY_BYTES - "\r\n".len(), bytes, keys }
     }
 
     fn with_key_of(&mut self, request: RequestId) -> &[u8] {
@@ -404,6 +419,17 @@ mod tests {
         assert_eq!(driver.first_refusal(), Some("OVERLOAD 100"));
         far.send(b"K\r\n").unwrap();
         assert_eq!(poll_until(&mut driver, 1), [(2, Outcome::Done)]);
+    }
+
+    #[test]
+    fn an_increment_is_done_with_its_count() {
+        let (driver, mut far) = driver(Promise::Reply);
+        let mut driver = driver.incrementing();
+        send(&mut driver, 0, 1);
+        let text = commands(&mut far, "count:key:000000000001\r\n");
+        assert!(text.starts_with("*2\r\n$4\r\nINCR\r\n$22\r\ncount:key:000000000000\r\n*2"), "{text}");
+        far.send(b":1\r\n-OOM full\r\n").unwrap();
+        assert_eq!(poll_until(&mut driver, 2), [(0, Outcome::Done), (1, Outcome::Refused)]);
     }
 
     #[test]

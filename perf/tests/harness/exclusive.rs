@@ -107,7 +107,7 @@ fn durability_modes_are_compared() {
     let count = |baseline: &str| {
         lines.iter().filter(|line| line["baseline"] == baseline && is_positive(&line["ratio"]["median"])).count()
     };
-    assert_eq!([count("fdatasync + memory"), count("memory")], [1, 6]);
+    assert_eq!([count("fdatasync + memory"), count("memory")], [1, 7]);
 }
 
 #[test]
