@@ -57,8 +57,8 @@ fn unreachable(table: &RoutingTable, ReplicaId { node: own, incarnation }: Repli
             )
         }
         Route::Unformed if incarnation == Incarnation(0) => format!(
-            "UNAVAILABLE node {own} has not been registered: fewer than a majority of the consistent core can be reached; \
-             see `quorate status`"
+            "UNAVAILABLE node {own} has not joined the cluster yet: it is starting, or waiting for a majority of the \
+             consistent core or for the initial nodes of a new cluster; retry, or see `quorate status`"
         ),
         Route::Unformed if table.is_split(group) => format!(
             "UNAVAILABLE the partition of group {group} is being split or merged, and node {own} has not heard the outcome; \

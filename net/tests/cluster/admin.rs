@@ -220,10 +220,10 @@ fn an_unregistered_node_is_healthy_but_not_ready() {
     let address = cluster.admin(1);
     let not_ready = until("the node listens", || try_get(&address, "/readyz").ok());
     assert_eq!(not_ready.status, 503);
-    assert!(not_ready.body.starts_with("the node has not been registered: "), "{}", not_ready.body);
+    assert!(not_ready.body.starts_with("the node has not joined the cluster yet: "), "{}", not_ready.body);
     let not_serving = get(&address, "/servingz");
     assert_eq!(not_serving.status, 503);
-    assert!(not_serving.body.starts_with("the node has not been registered: "), "{}", not_serving.body);
+    assert!(not_serving.body.starts_with("the node has not joined the cluster yet: "), "{}", not_serving.body);
     let alive = get(&address, "/healthz");
     assert_eq!((alive.status, alive.body.as_str()), (200, "ok\n"));
     let samples = scrape(&address);

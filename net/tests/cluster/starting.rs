@@ -147,7 +147,7 @@ fn a_new_cluster_waits_for_all_its_nodes_and_explains_why() {
     wait_for_log(&cluster, 1, advice);
     for line in ["SET k v", "GET k", "DBSIZE"] {
         let reply = ask(&mut resp, line);
-        assert!(reply.error().starts_with("UNAVAILABLE node 1 has not been registered"), "{line}: {reply:?}");
+        assert!(reply.error().starts_with("UNAVAILABLE node 1 has not joined the cluster"), "{line}: {reply:?}");
         assert!(reply.error().contains("see `quorate status`"), "{reply:?}");
     }
 
@@ -170,14 +170,14 @@ fn a_new_cluster_waits_for_all_its_nodes_and_explains_why() {
 #[test]
 fn a_request_before_the_groups_are_formed_gets_no_advice_to_accept_a_loss() {
     // A node with a log joins only once the groups are formed.
-    for (mode, cause) in [("async", "node 1 has not been registered"), ("memory", "group 0 has not been formed")] {
+    for (mode, cause) in [("async", "node 1 has not joined the cluster"), ("memory", "group 0 has not been formed")] {
         let cluster = Cluster::launch(&Shape::three().core(&[1]).durability(mode), &[true, false, false]);
         let mut resp = until("node 1 listens", || Resp::try_connect(&cluster.resp(1)));
         until("node 1 is registered", || cluster.node(1).log().contains("registered with the").then_some(()));
         let has_cause = |reply: &Reply| reply.error().starts_with(&format!("UNAVAILABLE {cause}"));
         // The key is in group 0.
         let reply = until("it names the cause", || Some(resp.ask(&["SET", "b", "v"])).filter(has_cause));
-        assert!(mode == "async" || reply.error().contains("retry"), "{reply:?}");
+        assert!(reply.error().contains("initial nodes") && reply.error().contains("retry"), "{reply:?}");
         assert!(reply.error().contains("quorate status") && !reply.error().contains("accept-loss"), "{reply:?}");
     }
 }

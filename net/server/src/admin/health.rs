@@ -8,7 +8,7 @@ use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
 use quorate_engine::serving::incarnation_names;
 
 use crate::context::census::{Census, GroupCensus, Leadership};
-use crate::context::exchange::CoreRole;
+use crate::context::exchange::{CoreRole, CoreView};
 use crate::context::facts::Facts;
 use crate::context::failure::NodeFailure;
 use crate::context::stop::Phase;
@@ -44,7 +44,7 @@ pub(super) fn node_obstacles(shared: &Shared, census: &[Option<Census>]) -> Vec<
     let mut reasons: Vec<String> = missing.map(|(cpu, _)| format!("cpu {} does not answer", cpu.0)).collect();
     reasons.extend(shared.conflict.describe());
     if !is_registered(census) {
-        reasons.push(not_registered(shared.exchange.core().part));
+        reasons.push(not_joined(&shared.exchange.core()));
     }
     reasons
 }
@@ -142,13 +142,14 @@ fn is_copying(group: &GroupCensus) -> bool {
     group.is_rejoining || (group.is_member && lacks_data)
 }
 
-fn not_registered(part: CoreRole) -> String {
-    let why = match part {
+fn not_joined(core: &CoreView) -> String {
+    let why = match core.part {
         CoreRole::Bootstrapping => "creating the cluster needs every core node; start the others",
         CoreRole::Restoring => "restoring the consistent core needs every core node; start the others",
+        _ if core.reaches_majority => "it is starting, or the cluster is new and waits for its initial nodes",
         _ => "no majority of the consistent core is reachable",
     };
-    format!("the node has not been registered: {why}")
+    format!("the node has not joined the cluster yet: {why}")
 }
 
 /// Returns why a group cannot be reached through this node, if it cannot.

@@ -107,7 +107,9 @@ fn group(status: &GroupStatus, directory: &RoutingTable, is_registered: bool) ->
     let state = match status.state {
         GroupState::Serving => "serving".to_owned(),
         GroupState::Waiting { have, need } => format!("waiting: {have} of {need} replicas"),
-        GroupState::Undecided if !is_registered => "waiting for a majority of the consistent core".to_owned(),
+        GroupState::Undecided if !is_registered => {
+            "waiting for a majority of the consistent core or the initial nodes".to_owned()
+        }
         GroupState::Undecided => "not formed yet".to_owned(),
         GroupState::TakingOver => "taking over".to_owned(),
         GroupState::Following { leader: Some(_) } => "following".to_owned(),
