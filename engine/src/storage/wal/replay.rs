@@ -162,12 +162,12 @@ impl Replayed {
 
     /// Returns how many segments its log will take in this pool.
     pub(crate) fn count_segments(&self, pool: &Pool) -> usize {
-        count_segments(pool, self.all_entries().map(|entry| entry.raw().len()))
+        count_segments(pool, self.buffers().flat_map(StoredEntries::new).map(|entry| entry.raw().len()))
     }
 
     pub(crate) fn into_replica(self, owner: u32, pool: &mut Pool) -> Result<Replica, LogFull> {
         let mut log = Log::starting_after(owner, self.base);
-        self.all_entries().try_for_each(|entry| log.append_entry(pool, &entry))?;
+        self.buffers().try_for_each(|entries| log.append_parsed(pool, entries))?;
         log.publish(self.commit);
         Ok(Replica { log, commit: self.commit, ..Replica::seeded(owner, self.state, self.applied, self.time) })
     }
@@ -195,8 +195,9 @@ impl Replayed {
         self.close_block();
     }
 
-    fn all_entries(&self) -> impl Iterator<Item = Entry<'_>> {
-        self.blocks.iter().chain([&self.entries]).map(Vec::as_slice).flat_map(StoredEntries::new)
+    /// Returns all its entries, oldest first.
+    fn buffers(&self) -> impl Iterator<Item = &[u8]> {
+        self.blocks.iter().chain([&self.entries]).map(Vec::as_slice)
     }
 
     /// Moves the applied entries to a block, if there are enough of them.
