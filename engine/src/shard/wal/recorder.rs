@@ -50,7 +50,7 @@ const BATCHES_PER_LOG: usize = 8;
 /// How a log is written.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The time between two batches that no acknowledgement waits for.
+    /// The time between two batches that no acknowledgement waits for. Each sync takes processor time from the data threads.
     pub interval: Duration,
     /// A file is not replaced before it has grown by so many bytes.
     pub file_bytes: u64,
@@ -68,7 +68,7 @@ impl Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { interval: Duration::from_millis(10), file_bytes: 64 << 20, slice_bytes: 32 << 10 }
+        Self { interval: Duration::from_millis(100), file_bytes: 64 << 20, slice_bytes: 32 << 10 }
     }
 }
 
@@ -248,7 +248,9 @@ impl Recorder {
             }
             Flight::Writing { since, .. } => {
                 let shared = engine.shared_mut();
-                shared.disk.set_stalled(now.since(since) > shared.settings.request_timeout);
+                // No request waits for the disk while the ring is open.
+                let open_for = if self.ring.is_some() { FLIGHT_MAX } else { Duration::ZERO };
+                shared.disk.set_stalled(now.since(since) > shared.settings.request_timeout.max(open_for));
                 None
             }
         }
