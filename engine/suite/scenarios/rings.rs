@@ -57,12 +57,17 @@ fn assert_waits_for_disk(cluster: &mut Cluster, write: Token) {
     cluster.assert_done(write);
 }
 
+/// Runs until the last write is in a batch that has gone to the disk.
+fn begin_flush(cluster: &mut Cluster) {
+    cluster.run_for(120);
+}
+
 /// A ring does not prove that its process has ended, as a clean stop does.
 #[test]
 pub(crate) fn all_processes_are_killed_and_resume_with_what_they_acknowledged() {
     let mut cluster = with_stalled_disks(ROOMY_BYTES);
     cluster.write(b"in flight", b"1");
-    cluster.run_for(20);
+    begin_flush(&mut cluster);
     cluster.write(b"collected", b"2");
     kill_all(&mut cluster);
     assert_eq!([cluster.read(b"in flight"), cluster.read(b"collected")], ["1", "2"]);
@@ -74,7 +79,7 @@ pub(crate) fn an_older_copy_of_a_log_does_not_keep_its_incarnation() {
     let mut cluster = with_rings(config(), ROOMY_BYTES);
     let (replica, copy) = (cluster.core().current(A), cluster.disk_mut(A).clone());
     cluster.write(b"k", b"1");
-    cluster.run_for(20);
+    begin_flush(&mut cluster);
     let mut killed = cluster.kill(A);
     killed.stopped.disk = copy;
     assert_eq!(cluster.restart_killed(killed), Saved::Part);
@@ -126,9 +131,10 @@ fn a_full_ring_makes_writes_wait_for_the_disk_and_takes_them_again_after_the_syn
 fn a_batch_that_is_in_flight_for_a_second_makes_writes_wait_for_the_disk() {
     let mut cluster = with_stalled_disks(ROOMY_BYTES);
     cluster.write(b"k", b"1");
-    cluster.run_for(900);
+    begin_flush(&mut cluster);
+    cluster.run_for(800);
     cluster.write(b"k", b"2");
-    cluster.run_for(200);
+    cluster.run_for(300);
     let write = cluster.set(b"k", b"3");
     assert_waits_for_disk(&mut cluster, write);
 }
@@ -137,7 +143,7 @@ fn a_batch_that_is_in_flight_for_a_second_makes_writes_wait_for_the_disk() {
 fn a_full_disk_makes_writes_wait_for_it() {
     let mut cluster = with_stalled_disks(ROOMY_BYTES);
     cluster.write(b"k", b"1");
-    cluster.run_for(20);
+    begin_flush(&mut cluster);
     cluster.engine_mut(A).set_disk_full(true);
     let write = cluster.set(b"k", b"2");
     cluster.run_for(20);

@@ -1,6 +1,7 @@
 //! Instances whose snapshot is very large, or fails.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use quorate_engine::config::Config;
 use quorate_engine::ids::NodeId;
@@ -187,7 +188,8 @@ fn a_resumption_copies_the_state_to_a_replica_that_lacks_it() {
 
 /// Gives node A a log whose files are replaced after a few batches.
 fn start_wal(cluster: &mut Cluster) {
-    cluster.start_wal(A, 1 << 20, Limits { file_bytes: 16 << 10, ..Limits::default() });
+    let limits = Limits { interval: Duration::from_millis(10), file_bytes: 16 << 10, ..Limits::default() };
+    cluster.start_wal(A, 1 << 20, limits);
 }
 
 /// Records 20 rounds of `write`. Returns the oldest file.
