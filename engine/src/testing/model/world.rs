@@ -222,11 +222,10 @@ impl Tables {
     pub(super) fn allowed_actions(&mut self, world: &World, bounds: &Bounds) -> Vec<Action> {
         let allows_gap = bounds.gaps_max.is_none_or(|max| world.used.gaps < max);
         let mut actions = self.actions(world, bounds);
-        actions.retain(|action| match action {
-            Action::Deliver { mail } => allows_gap || !self.leaves_gap(world, *mail),
-            Action::Tell { node, .. } => !bounds.unaware.contains(node),
-            _ => true,
-        });
+        actions.retain(|action| !matches!(action, Action::Tell { node, .. } if bounds.unaware.contains(node)));
+        if !allows_gap {
+            actions.retain(|action| !matches!(action, Action::Deliver { mail } if self.leaves_gap(world, *mail)));
+        }
         actions
     }
 

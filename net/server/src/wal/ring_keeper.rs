@@ -69,7 +69,7 @@ fn keep(mut dir: RingDir, shared: &Shared, stopped: &Receiver<()>) {
                     path = %dir.path().display(),
                     %error,
                     "the ring of the write-ahead log was removed and cannot be put back, so every write waits for the disk; \
-                     make sure that node.ring_dir exists and has room"
+                     make sure that node.ring_dir exists and has room, or restart the node"
                 );
             }
         }

@@ -84,8 +84,13 @@ pub(in crate::testing::sim) struct Wal {
 impl Plan {
     pub(in crate::testing::sim) fn add_wal(&mut self, rng: &mut Rng) {
         let is_tiny = self.has(Feature::TinyLogFiles);
+        let interval_us = rng.u64(1..20_000);
         let limits = Limits {
-            interval: Duration::from_micros(rng.u64(1..20_000)),
+            interval: if interval_us % 3 == 0 {
+                Limits::default().interval
+            } else {
+                Duration::from_micros(interval_us)
+            },
             file_bytes: 1 << rng.u8(if is_tiny { 14..17 } else { 17..21 }),
             slice_bytes: 1 << rng.u8(if is_tiny { 4..12 } else { 5..13 }),
         };

@@ -157,8 +157,9 @@ impl Destination {
             && let Ok(buffer) = conns.outbox.buffer(conn)
         {
             let to = ReplicaId { node: self.node, incarnation };
-            let (gap, value) =
-                (Gap { to, channels: core::mem::take(&mut self.missed), start: self.start }, &mut Vec::new());
+            // A process that is reached only through a relay may be a later one, which has not introduced itself.
+            let start = self.start.filter(|_| matches!(path, Some(Path::Direct(_))));
+            let (gap, value) = (Gap { to, channels: core::mem::take(&mut self.missed), start }, &mut Vec::new());
             frames::encode_message(buffer.as_vec(), GroupId(0), &Shard::query(GAP, &gap.encode(), value));
             // The notice may be lost too.
             self.lane(env.now, conn).recent.merge(&gap.channels);
