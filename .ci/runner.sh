@@ -17,6 +17,9 @@ script() {
     echo "$builds/$1"
 }
 
+# The rest of this step gets only the processor time that the steps beside it leave.
+use_idle_time() { ! command -v chrt >/dev/null || chrt --idle --pid 0 "$BASHPID"; }
+
 # Some cluster tests run the order book, which `cargo test --test` does not build.
 build_examples() { cargo build --workspace --profile test --examples; }
 

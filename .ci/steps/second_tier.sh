@@ -10,6 +10,12 @@ for package in json.load(sys.stdin)["packages"]:
             print("--test=" + target["name"])'
 }
 
+# A step of its own, so that no step with a low priority builds while it holds Cargo's lock.
+programs() {
+    build_examples
+    cargo test --workspace --no-run --test planted $(second_tier_targets)
+}
+
 second_tier() {
     local targets only_perf status=0
     targets="$(second_tier_targets)"

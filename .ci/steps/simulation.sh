@@ -3,6 +3,7 @@
 # More seeds and longer scenarios than in the two tiers.
 seeds() {
     local sim="$builds/debug/quorate-sim"
+    use_idle_time
     # This builds the simulator too.
     cargo test --workspace --no-fail-fast --test scenarios -- --ignored extended::
     trap wait EXIT
@@ -25,6 +26,7 @@ long_seeds() {
 
 # Bugs that are put in on purpose: the simulator must find them, or a test.
 planted() {
+    use_idle_time
     cargo test --workspace --test planted -- --ignored --nocapture each_planted_bug every_bug_is_accounted_for
     cargo test --workspace --test unit_server -- --ignored a_planted_bug_is_found | grep -F 'a_planted_bug_is_found ... ok'
 }
