@@ -142,7 +142,7 @@ mod extended {
         let changes = vec![live(&[1, 2, 3, 4]), live(&[1, 2, 4])];
         let and_back = Bounds { nodes: 4, changes, ..Bounds::default() };
         // Node 3 must learn that it was removed.
-        explore("and back, no write", Bounds { gaps_max: Some(0), unaware: vec![2, 4], ..and_back.clone() });
+        explore("and back, no write", Bounds { gaps_max: Some(1), unaware: vec![2], ..and_back.clone() });
         explore_long("and back", Bounds { writes: 1, idle: vec![3, 4], ..and_back });
     }
 

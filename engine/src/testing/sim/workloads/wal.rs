@@ -86,7 +86,7 @@ impl Plan {
         let is_tiny = self.has(Feature::TinyLogFiles);
         let interval_us = rng.u64(1..20_000);
         let limits = Limits {
-            interval: if interval_us % 3 == 0 {
+            interval: if interval_us.is_multiple_of(3) {
                 Limits::default().interval
             } else {
                 Duration::from_micros(interval_us)
