@@ -44,15 +44,16 @@ fn a_full_waiting_list_gives_overload_and_the_native_client_retries() {
 
 /// Forwarded without backpressure, these requests would exceed the waiting list of either node.
 #[test]
-fn a_follower_throttles_long_pipelines_while_the_leader_is_paused() {
+fn a_follower_throttles_long_pipelines_while_the_leader_cannot_commit() {
     const COUNT: usize = 8_000;
     for io in ["auto", "mio"] {
         // A takeover would end the forwarding, and on a busy machine the pause is long.
         let shape = Shape::leader_and_followers().io(&[io; 3]).suspicion("1 min").set("limits", "waiters_max", 9_000);
-        let cluster = Cluster::start(&tolerating_pauses(shape));
+        // The leader itself runs, because nothing is forwarded over a link that has been silent for half a second.
+        let cluster = Cluster::start(&tolerating_pauses(shape.set("cluster", "write_quorum", 3)));
         let (address, mut modest) = (&cluster.resp(2), cluster.connect(2));
         assert_eq!(modest.ask(&["SET", "modest", "1"]), Reply::ok());
-        cluster.node(1).pause();
+        cluster.node(3).pause();
         thread::scope(|scope| {
             let count_up = |key| scope.spawn(move || send_at_once(address, &format!("INCR {key}\r\n").repeat(COUNT)));
             let clients = ["a", "b", "c", "d", "e", "f"].map(count_up);
@@ -64,7 +65,7 @@ fn a_follower_throttles_long_pipelines_while_the_leader_is_paused() {
             // The metric is updated only periodically.
             thread::sleep(Duration::from_millis(100));
             assert!(in_flight() < 9_000.0, "{io}: too many were forwarded");
-            cluster.node(1).resume();
+            cluster.node(3).resume();
             let counted: String = (1..=COUNT).map(|number| format!(":{number}\r\n")).collect();
             for client in clients {
                 let replies = client.join().unwrap();

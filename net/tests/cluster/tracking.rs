@@ -274,8 +274,11 @@ fn keys_are_invalidated_when_their_leader_is_lost() {
     let (mut writer, mut tracker) = (cluster.connect(2), tracker(&cluster, 3, &[]));
     assert_eq!(writer.ask(&["SET", "k", "1"]), Reply::ok());
     assert_eq!(tracker.ask(&["GET", "k"]), Reply::bulk("1"));
+    // A takeover that ends before the connection does leaves no gap, and invalidates nothing.
+    cluster.node(2).pause();
     cluster.node_mut(1).kill();
     assert_eq!(tracker.receive(), changed(&["k"]));
+    cluster.node(2).resume();
     wait_for_reply(&mut writer, "SET k 2", &Reply::ok());
     assert_eq!(tracker.ask(&["GET", "k"]), Reply::bulk("2"));
     assert_eq!(writer.ask(&["SET", "k", "3"]), Reply::ok());
