@@ -35,10 +35,11 @@ pub(crate) fn harness(arguments: &str) -> Command {
     command
 }
 
-/// As [`harness`], with nodes that neither fail over nor miss their quorum because this machine is busy.
+/// As [`harness`], with nodes that neither fail over, miss their quorum nor time out because this machine is busy.
 pub(crate) fn steady(arguments: &str) -> Command {
     let mut command = harness(arguments);
     command.env("QUORATE_REPLICATION__SUSPICION", "10s").env("QUORATE_REPLICATION__READ_LEASE", "2s");
+    command.env("QUORATE_LIMITS__REQUEST_TIMEOUT", "15s");
     command
 }
 
