@@ -2,15 +2,10 @@
 
 # More seeds and longer scenarios than in the two tiers.
 seeds() {
-    local sim="$builds/debug/quorate-sim"
     use_idle_time
     # This builds the simulator too.
     cargo test --workspace --no-fail-fast --test scenarios -- --ignored extended::
-    trap wait EXIT
-    "$sim" --first 100001000 --seeds 450 &
-    "$sim" --first 100000100 --seeds 200
-    "$sim" --first 15000001 --seeds 13
-    wait $!
+    "$builds/debug/quorate-sim" --first 15000001 --seeds 13
 }
 
 # A strict run must reach every coverage point, finalize an upgrade under faults, and mostly run the daemon's defaults.
@@ -18,6 +13,7 @@ long_seeds() {
     cargo build --release -p quorate-engine --features testing --bin quorate-sim
     local sim="$builds/release/quorate-sim" running=()
     for first in 100010000 100020000; do "$sim" --strict --first "$first" --seeds 3000 & running+=($!); done
+    "$sim" --first 100000100 --seeds 1350 & running+=($!)
     # Some rare faults need long runs of few features.
     "$sim" --with sparse --first 100030000 --seeds 1000 & running+=($!)
     "$sim" --strict --fixed-leaders --first 1 --seeds 300 & running+=($!)
