@@ -18,7 +18,7 @@ script() {
 }
 
 # The rest of this step gets only the processor time that the steps beside it leave.
-use_idle_time() { ! command -v chrt >/dev/null || chrt --idle --pid 0 "$BASHPID"; }
+use_idle_time() { chrt --idle --pid 0 "$BASHPID" || true; }
 
 # Some cluster tests run the order book, which `cargo test --test` does not build.
 build_examples() { cargo build --workspace --profile test --examples; }

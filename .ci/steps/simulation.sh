@@ -13,7 +13,9 @@ long_seeds() {
     cargo build --release -p quorate-engine --features testing --bin quorate-sim
     local sim="$builds/release/quorate-sim" running=()
     for first in 100010000 100020000; do "$sim" --strict --first "$first" --seeds 3000 & running+=($!); done
-    "$sim" --first 100000100 --seeds 1350 & running+=($!)
+    # With debug assertions.
+    cargo test --workspace --no-run --test planted
+    "$builds/debug/quorate-sim" --first 100000100 --seeds 1350 & running+=($!)
     # Some rare faults need long runs of few features.
     "$sim" --with sparse --first 100030000 --seeds 1000 & running+=($!)
     "$sim" --strict --fixed-leaders --first 1 --seeds 300 & running+=($!)
@@ -29,7 +31,7 @@ planted() {
 
 # The larger sizes that the model explores, and rules of the protocol that are taken away: it must miss each.
 model() {
-    cargo test --workspace --test model -- --ignored --nocapture
+    cargo test --workspace --test model -- --test-threads 2 --ignored --nocapture
     # What RUSTFLAGS do, but for our own crates only: all others are compiled already.
     RUSTC_WORKSPACE_WRAPPER="$(script rustc-planted 'exec "$@" --cfg planted')" \
         cargo test --workspace --test model -- --nocapture

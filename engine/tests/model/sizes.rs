@@ -81,7 +81,8 @@ fn declaring_live_nodes_dead_is_a_violation() {
 fn no_read_is_stale() {
     let one = Bounds { ticks: 1, ..by(&[2]) };
     explore("a lease, a write", Bounds { writes: 1, leased: true, ..one.clone() });
-    explore("a lease, a renewal", Bounds { renewals: 1, ..one.clone() });
+    // An adaptive lease takes a read, and one renewal would leave the successor without any.
+    explore("a lease, a renewal", Bounds { renewals: 1, has_fixed_lease: true, ..one.clone() });
     // As with `replication.lazy_followers = false`, and in the in-process cluster.
     explore("a lease, a write to all", Bounds { writes: 1, leased: true, has_lazy_followers: false, ..one.clone() });
     explore_long("a lease, a write, a renewal", Bounds { renewals: 1, writes: 1, ..one });
@@ -110,7 +111,9 @@ mod extended {
     #[test]
     #[ignore = "slow; `.ci/run model` runs it"]
     fn a_deposed_leader_leads_again() {
-        explore("a deposed leader leads again", Bounds { ticks: 1, leased: true, keeps_history: true, ..by(&[2, 1]) });
+        // Without a read, the second leader would get no adaptive lease.
+        let fixed = Bounds { has_fixed_lease: true, keeps_history: true, ..by(&[2, 1]) };
+        explore("a deposed leader leads again", Bounds { ticks: 1, leased: true, ..fixed });
     }
 
     #[test]
