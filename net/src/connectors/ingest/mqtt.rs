@@ -123,6 +123,8 @@ struct State {
     /// Messages with an id since the last probe.
     unprobed: u64,
     is_probe_due: bool,
+    /// A pause that the broker has yet to confirm: its count, and the topic to probe.
+    pause: Option<(u64, &'static str)>,
     /// Whether the broker has told its version, or the wait for that is over.
     is_identified: bool,
     connections: u64,
@@ -209,8 +211,20 @@ impl Session {
         self.report_losses();
     }
 
-    /// The newest messages are the ones dropped, so only a later packet shows the hole. This requests one, a retained
-    /// statistic, when the feed pauses after its queue may have been full.
+    /// The newest messages are the ones dropped, so only a later packet shows the hole. This requests one, a retained statistic, if
+    /// the broker's answer confirms the pause. It must not wait in a queue: a restart of the broker discards it, which leaves a hole.
+    fn probe_if_paused(&self) {
+        let mut state = self.state.lock();
+        if let Some((count, topic)) = state.pause.take()
+            && count == state.count
+        {
+            (state.is_probe_due, state.unprobed) = (false, 0);
+            let _ = (self.client.try_subscribe(topic, QoS::AtLeastOnce), self.client.try_unsubscribe(topic));
+        }
+    }
+
+    /// Looks for a pause of the feed after its queue may have been full. Silence may also be a slow broker, so this sends a request
+    /// without effect, whose answer follows whatever is queued.
     fn probe_in_pauses(&self, filter: &str) {
         let mut previous = None;
         for check in 1_u64.. {
@@ -223,10 +237,10 @@ impl Session {
             if let Some(topic) = state.drops.probe_topic().filter(|topic| !matches(topic, filter))
                 && is_paused
                 && state.is_connected
+                && state.pause.is_none()
                 && (state.is_probe_due || state.unprobed >= UNPROBED_MAX)
             {
-                (state.is_probe_due, state.unprobed) = (false, 0);
-                let _ = (self.client.try_subscribe(topic, QoS::AtLeastOnce), self.client.try_unsubscribe(topic));
+                state.pause = self.client.try_unsubscribe(topic).is_ok().then_some((state.count, topic));
             }
             let is_unknown = check == UNKNOWN_AFTER_CHECKS && !state.drops.is_mosquitto;
             drop(state);
@@ -316,7 +330,7 @@ impl Reader {
         }
         state.unacknowledged.clear();
         state.drops.record_disconnect();
-        state.is_connected = false;
+        (state.is_connected, state.pause) = (false, None);
         connection.eventloop.clean();
         Ok(())
     }
@@ -345,6 +359,7 @@ impl Reader {
                     self.session.send(Event::Warning(text.to_owned()));
                 }
             }
+            Packet::UnsubAck(_) => self.session.probe_if_paused(),
             Packet::Publish(publish) => self.handle_publish(&publish),
             _ => {}
         }
