@@ -104,6 +104,16 @@ fn a_full_log_gives_overload_and_the_native_client_retries() {
     cluster.assert_equal(&[1, 2, 3]);
 }
 
+#[test]
+fn a_pipeline_of_large_writes_waits_for_room_in_the_log() {
+    let cluster = Cluster::start(&tolerating_pauses(small()));
+    let value = "x".repeat(60 << 10);
+    for node in [1, 2] {
+        let replies = cluster.connect(node).pipeline(std::iter::repeat_n(vec!["SET", "k", &value], 200));
+        assert_eq!(replies.iter().find(|reply| **reply != Reply::ok()), None, "through node {node}");
+    }
+}
+
 /// Writes until the leader answers `OVERLOAD`, and then resumes the followers. Every write must succeed in the end.
 fn overload_and_resume(cluster: &Cluster, value: &[u8]) {
     const WRITES: usize = 300;

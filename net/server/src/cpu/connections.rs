@@ -113,6 +113,7 @@ impl Connections {
                     topology: Topology::Unknown(env.handovers.count()),
                     request_limits: env.facts.resp_limits(),
                     pipeline_len_max: settings.limits().pipeline_len_max,
+                    log_bytes: env.facts.engine.log_bytes,
                     held_bytes_max: self.budget.high_water(),
                     held_counter: self.budget.held_counter(),
                     wall_clock: cluster_time::now_ns,

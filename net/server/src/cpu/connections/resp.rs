@@ -24,6 +24,7 @@ pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transaction;
+mod window;
 pub(crate) mod write_options;
 
 use std::cell::Cell;
@@ -104,6 +105,8 @@ pub(super) struct Setup {
     pub(super) topology: Topology,
     pub(super) request_limits: Limits,
     pub(super) pipeline_len_max: usize,
+    /// The size of the CPU's log.
+    pub(super) log_bytes: usize,
     /// Reads wait while more bytes of replies than this are held behind earlier ones.
     pub(super) held_bytes_max: usize,
     /// Counts the bytes of replies that all connections of the CPU hold.

@@ -1,7 +1,7 @@
 //! Handles the requests of RESP connections: parses them where they were received, then serves, queues or submits each.
 //!
 //! # Bounds
-//! A connection that owes `limits.pipeline_max` replies, or does not read them, has no further requests executed. Up to
+//! A connection that owes `limits.pipeline_max` replies, fills its `window` or does not read, has no further requests executed. Up to
 //! `limits.output_max` of its input is still buffered, so that a client that writes a whole pipeline before it reads does not
 //! deadlock. A connection that lets `limits.output_max` of output pile up (subscribers can) is closed, and a longer reply is
 //! refused; see `budget`. Connections with long pipelines take turns; see `backlog`. So do large requests when memory is short; see
@@ -211,7 +211,7 @@ impl Handler<'_> {
                         Err(Stop::Stall) => return Err(Stop::Stall),
                         result => {
                             translation.clear();
-                            count_command(self.front, self.conn, resolved.ok());
+                            count_command(self.front, self.conn, (resolved.ok(), consumed));
                             *start += consumed;
                             result?;
                         }
@@ -552,11 +552,12 @@ fn admit<'a>(shard: &mut Shard, front: &'a mut Front, conn: ConnId, input: &[u8]
 }
 
 #[inline]
-fn count_command(front: &mut Front, conn: ConnId, row: Option<&CommandRow>) {
+fn count_command(front: &mut Front, conn: ConnId, (row, len_bytes): (Option<&CommandRow>, usize)) {
     front.env.count(|counters| &counters.commands);
     if let Some(row) = row {
         front.env.count(|counters| &counters.calls.of(row.index).count);
         if let Some(resp) = front.conns.table.resp_mut(conn) {
+            resp.record_passed(len_bytes);
             front.conns.last_commands.record(&front.env, (conn, resp), row);
         }
     }

@@ -13,6 +13,7 @@ use quorate_resp::table::{Barrier, CommandRow, Control, Flags, Group, Property};
 use quorate_resp::{Args, Protocol, Trust};
 
 use super::tasks::Planned;
+use super::window::Window;
 use super::{Moment, Resp, Scope, Setup};
 use crate::context::pubsub::{Kind, SWITCH_MASTER, is_about_keys, is_about_writes};
 use crate::context::stage::Stage;
@@ -54,6 +55,7 @@ pub(crate) struct Stall {
 #[derive(Debug, Default)]
 pub(super) struct Gates {
     pipeline_len_max: usize,
+    window: Window,
     held_bytes_max: usize,
     /// Whether the output has to drain before the next request.
     is_congested: bool,
@@ -97,8 +99,15 @@ impl Resp {
     ) -> Result<(), Stall> {
         self.gates.is_congested = is_congested;
         let owed = self.replies.len();
-        Gate::Parsing.stall_if(is_congested || owed >= self.gates.pipeline_len_max)?;
+        let is_full = owed >= self.gates.pipeline_len_max || self.gates.window.is_full(self.replies.first());
+        Gate::Parsing.stall_if(is_congested || is_full)?;
         Gate::Parsing.stall_if(!input.is_empty() && (self.has_sliced() || self.parting.is_gathering() || !admit(owed)))
+    }
+
+    /// Notes the size of a request that has passed all gates.
+    #[inline]
+    pub(crate) fn record_passed(&mut self, len_bytes: usize) {
+        self.gates.window.add(len_bytes, self.replies.next_sequence());
     }
 
     /// Holds a request that must run alone, because of the connection's state or because it changes that state.
@@ -282,8 +291,8 @@ impl Resp {
 }
 
 impl Gates {
-    pub(super) fn new(&Setup { pipeline_len_max, held_bytes_max, .. }: &Setup) -> Self {
-        Self { pipeline_len_max, held_bytes_max, ..Self::default() }
+    pub(super) fn new(&Setup { pipeline_len_max, log_bytes, held_bytes_max, .. }: &Setup) -> Self {
+        Self { pipeline_len_max, window: Window::new(log_bytes), held_bytes_max, ..Self::default() }
     }
 
     /// Keeps the error of a CPU that has failed to follow.

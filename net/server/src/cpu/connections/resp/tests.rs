@@ -46,6 +46,7 @@ impl Client {
             topology: Topology::Unknown(0),
             request_limits: Limits::default(),
             pipeline_len_max: 4,
+            log_bytes: 4 << 20,
             held_bytes_max: 1024,
             held_counter: Rc::default(),
             wall_clock: || 0,

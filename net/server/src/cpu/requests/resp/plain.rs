@@ -105,7 +105,7 @@ impl Handler<'_> {
                 Host::count(front, Source::Leader);
             }
             front.conns.backlog.charge_parts(part_count);
-            count_command(front, conn, Some(read.row));
+            count_command(front, conn, (Some(read.row), read.len_bytes));
             front.respond(origin, Effect::None, &response);
             answered_bytes += read.len_bytes;
         }
