@@ -26,7 +26,8 @@ impl Window {
     pub(super) fn add(&mut self, len_bytes: usize, next: u64) {
         self.bytes += len_bytes;
         if self.bytes >= self.step_bytes {
-            (self.bytes, self.ends) = (0, [self.ends[1], next]);
+            let fills_both = self.bytes >= 2 * self.step_bytes;
+            (self.bytes, self.ends) = (0, [if fills_both { next } else { self.ends[1] }, next]);
         }
     }
 
@@ -44,7 +45,7 @@ mod tests {
     #[test]
     fn a_pipeline_keeps_one_to_two_steps_in_flight() {
         let log_bytes = 64 << 20;
-        for len_bytes in [100, 10_000, 1 << 20, 60 << 20] {
+        for len_bytes in [100, 10_000, 1 << 20, 3 << 20] {
             let (mut window, mut next) = (Window::new(log_bytes), 0);
             let step_len = window.step_bytes.div_ceil(len_bytes) as u64;
             for oldest in 0..5 * step_len {
@@ -55,5 +56,12 @@ mod tests {
                 assert!((step_len + 1..=2 * step_len).contains(&(next - oldest)), "{len_bytes}: {oldest} to {next}");
             }
         }
+    }
+
+    #[test]
+    fn a_request_that_fills_the_window_is_the_last_in_flight() {
+        let mut window = Window::new(16 << 20);
+        window.add(1 << 20, 1);
+        assert_eq!([0, 1].map(|oldest| window.is_full(oldest)), [true, false]);
     }
 }
