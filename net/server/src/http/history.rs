@@ -4,7 +4,8 @@
 //! The last entry is a mark, unless there are none. Indexes are never reused.
 //!
 //! # Bounds
-//! Its part of [`BYTES_MAX`], or one page if that is larger. The oldest entries are discarded, whoever has yet to read them.
+//! [`BYTES_MAX`] divided by `Settings::buffer_divisor`, or one page if that is larger. The oldest entries are discarded, whoever has
+//! yet to read them.
 
 use std::collections::VecDeque;
 

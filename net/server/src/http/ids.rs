@@ -4,7 +4,7 @@
 //! cursors differ in few groups, so most are stored as a difference from an earlier one.
 //!
 //! # Bounds
-//! Its part of [`BYTES_MAX`], or one series if that is larger. The oldest names are forgotten first.
+//! [`BYTES_MAX`] divided by `Settings::buffer_divisor`, or one series if that is larger. The oldest names are forgotten first.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, RandomState};
