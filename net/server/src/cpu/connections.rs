@@ -78,7 +78,7 @@ impl Connections {
             outbox: Outbox::new(transport),
             lanes: Lanes::new(transport),
             backlog: Backlog::new(),
-            budget: Budget::new(transport).with_divisor(buffer_divisor),
+            budget: Budget::new(transport, buffer_divisor),
             intake: Intake::new(pool),
             progress: Progress::new(),
             admission: Admission::new(transport.connections_max as usize),

@@ -40,24 +40,20 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) fn new(transport: &TransportSettings) -> Self {
+    /// `divisor` divides the room for forwarded requests.
+    pub(crate) fn new(transport: &TransportSettings, divisor: usize) -> Self {
+        let each_max = transport.send_bytes_max;
         Self {
             high_water: transport.send_high_bytes,
-            each_max: transport.send_bytes_max,
+            each_max,
             total_max: transport.send_total_bytes_max,
-            forwarded_max: transport.send_bytes_max,
+            forwarded_max: (each_max / divisor).max(FORWARDED_BYTES_MIN).min(each_max),
             allowance: usize::MAX,
             overrun: 0,
-            overrun_max: transport.send_bytes_max,
+            overrun_max: each_max,
             held_bytes: Rc::default(),
             read_ahead_bytes: 0,
         }
-    }
-
-    /// Divides the room for forwarded requests by `divisor`.
-    pub(crate) fn with_divisor(self, divisor: usize) -> Self {
-        let forwarded_max = (self.each_max / divisor).max(FORWARDED_BYTES_MIN).min(self.each_max);
-        Self { forwarded_max, ..self }
     }
 
     /// Returns the queued bytes at which a peer's connection takes no more requests. The rest is left to replies and the log.
@@ -197,7 +193,7 @@ mod tests {
     use crate::io::transport::{Address, Outbox};
 
     fn budget() -> Budget {
-        let mut budget = Budget::new(&TransportSettings::default());
+        let mut budget = Budget::new(&TransportSettings::default(), 1);
         budget.set_allowance(10 << 20);
         budget
     }
@@ -251,7 +247,7 @@ mod tests {
     fn requests_for_a_stalled_peer_stop_at_their_share_and_leave_room_for_the_log() {
         let mut rng = fastrand::Rng::with_seed(1);
         for (divisor, share) in [(2, 16 << 20), (8, 4 << 20), (100, 4 << 20)] {
-            let bytes_max = budget().with_divisor(divisor).forwarded_bytes_max();
+            let bytes_max = Budget::new(&TransportSettings::default(), divisor).forwarded_bytes_max();
             let mut outbox = Outbox::new(&TransportSettings::default());
             let conn = outbox.connect(Address::Tcp("127.0.0.1:1".parse().unwrap())).unwrap();
             while let Ok(buffer) = outbox.buffer_within(conn, bytes_max) {
