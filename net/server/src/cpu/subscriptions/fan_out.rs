@@ -62,10 +62,9 @@ impl FanOut {
     pub(crate) fn introduce(env: &Env, conns: &mut Connections, conn: ConnId) -> bool {
         let own = Process::own(env).filter(|_| env.shared.upgrade_stage() == UpgradeStage::Finalized);
         let Some(own) = own else { return false };
-        let Ok(buffer) = conns.outbox.buffer(conn) else { return false };
-        let value = &mut Vec::new();
-        frames::encode_message(buffer.as_vec(), GroupId(0), &Shard::query(INTRODUCTION, &own.encode(), value));
-        true
+        conns.try_send(conn, |out| {
+            frames::encode_message(out, GroupId(0), &Shard::query(INTRODUCTION, &own.encode(), &mut Vec::new()));
+        })
     }
 
     pub(crate) fn handle_introduction(&mut self, env: &Env, bytes: &[u8]) {
