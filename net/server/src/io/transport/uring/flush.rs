@@ -338,8 +338,8 @@ impl UringTransport {
         if socket.shutdown(Shutdown::Write).is_err() {
             return self.finish(index, CloseReason::Asked);
         }
-        self.held_bytes -= slot.held.as_deref().map_or(0, Held::len_bytes);
-        let is_ended = slot.held.take().is_some_and(|held| held.has_ended);
+        let is_ended = self.take_held(index).is_some_and(|held| held.has_ended);
+        let slot = &mut self.slots[index as usize];
         slot.stage = Stage::Lingering;
         slot.wants.receive = slot.receive == Receive::Idle;
         let id = slot.id;
@@ -386,10 +386,17 @@ impl UringTransport {
         self.settle(index, outbox);
     }
 
+    /// Takes the held input of a connection that closes, and stops counting it.
+    fn take_held(&mut self, index: u32) -> Option<Held> {
+        let held = *self.slots[index as usize].held.take()?;
+        self.held_bytes -= held.len_bytes();
+        Some(held)
+    }
+
     fn begin_drain(&mut self, index: u32) {
+        drop(self.take_held(index));
         let slot = &mut self.slots[index as usize];
         slot.stage = Stage::Draining;
-        self.held_bytes -= slot.held.take().map_or(0, |held| held.len_bytes());
         slot.wants = super::slot::Wants::default();
         drop(slot.send.orphan());
         if slot.submissions == 0 {
