@@ -39,9 +39,15 @@ pub(crate) struct FanOut {
     released: Option<ConnId>,
     started_at: Option<Instant>,
     is_connected: bool,
-    /// Whether the connections from before the upgrade was finalized have had their introduction.
-    is_introduced: bool,
+    introductions: Introductions,
     review_at: Instant,
+}
+
+/// The introductions that the connections from before the upgrade was finalized are owed.
+#[derive(Debug, Default)]
+struct Introductions {
+    /// `None` until it is finalized.
+    owed: Option<Vec<ConnId>>,
 }
 
 /// The parts of a CPU that messages leave through.
@@ -117,8 +123,9 @@ impl FanOut {
 
     pub(crate) fn maintain(&mut self, outlets: &mut Outlets<'_>) {
         let (env, peers) = (outlets.env, outlets.peers);
-        if !self.is_introduced && env.shared.upgrade_stage() == UpgradeStage::Finalized {
-            self.is_introduced = peers.conns().all(|conn| Self::introduce(env, outlets.conns, conn));
+        if !self.introductions.are_sent() && env.shared.upgrade_stage() == UpgradeStage::Finalized {
+            let established: Vec<ConnId> = peers.conns().collect();
+            self.introductions.send(&established, |conn| Self::introduce(env, outlets.conns, conn));
         }
         if !self.is_connected
             && (env.now.since(*self.started_at.get_or_insert(env.now)) >= STARTING_MAX || outlets.reach_all())
@@ -160,6 +167,18 @@ impl FanOut {
     }
 }
 
+impl Introductions {
+    fn are_sent(&self) -> bool {
+        self.owed.as_ref().is_some_and(Vec::is_empty)
+    }
+
+    /// Tries each connection that is still owed one. Those established after the first call got theirs with the handshake.
+    fn send(&mut self, established: &[ConnId], mut try_send: impl FnMut(ConnId) -> bool) {
+        let owed = self.owed.get_or_insert_with(|| established.to_vec());
+        owed.retain(|conn| established.contains(conn) && !try_send(*conn));
+    }
+}
+
 impl Outlets<'_> {
     /// Whether every node is connected, or known to be down.
     fn reach_all(&self) -> bool {
@@ -171,5 +190,31 @@ impl Outlets<'_> {
         let conn_to = |node| self.peers.one_to(node);
         let relay = self.relays.choose(node, |other| conn_to(other).is_some());
         relay.and_then(conn_to).map(Path::Relayed).or_else(|| conn_to(node).map(Path::Direct))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::transport::{Address, Outbox, TransportSettings};
+
+    #[test]
+    fn a_full_connection_neither_delays_nor_repeats_the_introductions_of_others() {
+        let mut outbox = Outbox::new(&TransportSettings::default());
+        let conns = [(); 4].map(|()| outbox.connect(Address::Tcp("127.0.0.1:1".parse().unwrap())).unwrap());
+        let [first, full, closing, last] = conns;
+        let mut introductions = Introductions::default();
+        let mut pass = |established: &[ConnId], refusing: &[ConnId]| {
+            let mut sent = Vec::new();
+            introductions.send(established, |conn| {
+                let has_room = !refusing.contains(&conn);
+                sent.extend(has_room.then_some(conn));
+                has_room
+            });
+            (sent, introductions.are_sent())
+        };
+        assert_eq!(pass(&conns, &[full, closing]), (vec![first, last], false));
+        assert_eq!(pass(&conns, &[full, closing]), (vec![], false));
+        assert_eq!(pass(&[first, full, last], &[closing]), (vec![full], true));
     }
 }
