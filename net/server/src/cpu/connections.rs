@@ -28,6 +28,7 @@ use quorate_resp::{Encoder, Protocol};
 
 use super::env::Env;
 use super::frames;
+use super::peers::forwarding::Forwarding;
 use super::peers::lanes::{Lanes, Run, SMALL_BYTES_MAX};
 use crate::context::cluster_time;
 use crate::context::greeting::{self, ListenerKind};
@@ -56,6 +57,7 @@ pub(crate) struct Connections {
     pub(super) table: Conns,
     pub(super) outbox: Outbox,
     pub(super) lanes: Lanes,
+    pub(super) forwarding: Forwarding,
     /// RESP connections that may go on with what they have received.
     pub(super) backlog: Backlog<ConnId>,
     pub(super) budget: Budget,
@@ -77,8 +79,9 @@ impl Connections {
             table: Conns::default(),
             outbox: Outbox::new(transport),
             lanes: Lanes::new(transport),
+            forwarding: Forwarding::new(transport, buffer_divisor),
             backlog: Backlog::new(),
-            budget: Budget::new(transport, buffer_divisor),
+            budget: Budget::new(transport),
             intake: Intake::new(pool),
             progress: Progress::new(),
             admission: Admission::new(transport.connections_max as usize),
@@ -164,6 +167,7 @@ impl Connections {
         }
         self.intake.forget(conn);
         self.lanes.forget(conn);
+        self.forwarding.forget(conn);
         self.table.remove(conn)
     }
 
@@ -198,7 +202,7 @@ impl Connections {
     /// As [`Connections::try_send`], for a request that goes to its leader.
     #[inline]
     pub(super) fn try_forward(&mut self, conn: ConnId, encode: impl FnOnce(&mut Vec<u8>)) -> bool {
-        self.outbox.buffer_within(conn, self.budget.forwarded_bytes_max()).map(|buffer| encode(buffer.as_vec())).is_ok()
+        self.forwarding.try_send(&mut self.outbox, conn, encode)
     }
 
     /// Appends a frame that must not be lost. A connection that does not read is closed when its buffer is full.

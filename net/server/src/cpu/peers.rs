@@ -15,6 +15,7 @@
 //! If a node answers that it is starting, the back-off begins only after twice the suspicion time.
 
 pub(super) mod drops;
+pub(super) mod forwarding;
 pub(super) mod lanes;
 pub(super) mod links;
 pub(super) mod mailboxes;

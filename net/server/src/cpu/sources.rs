@@ -59,11 +59,11 @@ pub(super) fn change(cache: &ScriptCache, kind: u8, query: &[u8], answer: &mut V
 #[inline(never)]
 pub(super) fn forward(conns: &mut Connections, conn: ConnId, token: Token, task: &Task<'_>) -> bool {
     let Some(native) = conns.table.native_mut(conn) else { return false };
-    let Ok(buffer) = conns.outbox.buffer_within(conn, conns.budget.forwarded_bytes_max()) else { return false };
-    // A source counts as sent only now that the frame is sure to follow.
-    let bytes = native.sent_sources.abridge(task.bytes);
-    frames::encode_task(buffer.as_vec(), token, &Task { bytes: &bytes, ..*task }, task.hops + 1);
-    true
+    conns.forwarding.try_send(&mut conns.outbox, conn, |out| {
+        // A source counts as sent only now that the frame is sure to follow.
+        let bytes = native.sent_sources.abridge(task.bytes);
+        frames::encode_task(out, token, &Task { bytes: &bytes, ..*task }, task.hops + 1);
+    })
 }
 
 /// Returns the request that a peer has abridged, unchecked; `None` if the peer has broken the protocol.

@@ -17,8 +17,6 @@ use crate::io::transport::TransportSettings;
 
 /// Room for a few of the largest values, however little memory is free.
 const ALLOWANCE_BYTES_MIN: usize = 4 << 20;
-/// Requests for a peer have room behind the appends that fill its connection to the high-water mark.
-const FORWARDED_BYTES_MIN: usize = 4 << 20;
 /// A client that has neither sent nor read for this long is not expected to free its buffers soon.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
@@ -28,7 +26,6 @@ pub(crate) struct Budget {
     /// `limits.output_max`.
     each_max: usize,
     total_max: usize,
-    forwarded_max: usize,
     allowance: usize,
     /// The overrun at the last review, and what other CPUs leave for it.
     overrun: usize,
@@ -40,26 +37,18 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    /// `divisor` divides the room for forwarded requests.
-    pub(crate) fn new(transport: &TransportSettings, divisor: usize) -> Self {
+    pub(crate) fn new(transport: &TransportSettings) -> Self {
         let each_max = transport.send_bytes_max;
         Self {
             high_water: transport.send_high_bytes,
             each_max,
             total_max: transport.send_total_bytes_max,
-            forwarded_max: (each_max / divisor).max(FORWARDED_BYTES_MIN).min(each_max),
             allowance: usize::MAX,
             overrun: 0,
             overrun_max: each_max,
             held_bytes: Rc::default(),
             read_ahead_bytes: 0,
         }
-    }
-
-    /// Returns the queued bytes at which a peer's connection takes no more requests. The rest is left to replies and the log.
-    #[inline]
-    pub(crate) fn forwarded_bytes_max(&self) -> usize {
-        self.forwarded_max
     }
 
     /// Returns the queued bytes above which a connection is congested.
@@ -190,10 +179,9 @@ fn take_largest<C: Ord>(clients: &mut BinaryHeap<Usage<C>>, bytes_max: usize) ->
 mod tests {
     use super::*;
     use crate::context::memory::MemoryView;
-    use crate::io::transport::{Address, Outbox};
 
     fn budget() -> Budget {
-        let mut budget = Budget::new(&TransportSettings::default(), 1);
+        let mut budget = Budget::new(&TransportSettings::default());
         budget.set_allowance(10 << 20);
         budget
     }
@@ -241,21 +229,6 @@ mod tests {
         assert_eq!([refusals(&budget, 36), refusals(&budget, 37)], [[false; 2], [true; 2]]);
         budget.set_overrun_elsewhere(32 << 20);
         assert_eq!([refusals(&budget, 20), refusals(&budget, 21)], [[false; 2], [true; 2]]);
-    }
-
-    #[test]
-    fn requests_for_a_stalled_peer_stop_at_their_share_and_leave_room_for_the_log() {
-        let mut rng = fastrand::Rng::with_seed(1);
-        for (divisor, share) in [(2, 16 << 20), (8, 4 << 20), (100, 4 << 20)] {
-            let bytes_max = Budget::new(&TransportSettings::default(), divisor).forwarded_bytes_max();
-            let mut outbox = Outbox::new(&TransportSettings::default());
-            let conn = outbox.connect(Address::Tcp("127.0.0.1:1".parse().unwrap())).unwrap();
-            while let Ok(buffer) = outbox.buffer_within(conn, bytes_max) {
-                buffer.extend_from_slice(&vec![0; rng.usize(1..64 << 10)]);
-            }
-            assert!((share..share + (64 << 10)).contains(&outbox.queued_bytes(conn)), "divided by {divisor}");
-            assert!(outbox.buffer(conn).is_ok());
-        }
     }
 
     #[test]

@@ -10,7 +10,8 @@
 //!   messages never are.
 //!
 //! # Bounds
-//! A link holds its limit of output and two more frames.
+//! A link holds its limit of output and two more frames. A low `node.resident_max` does not lower that limit, because lanes also
+//! carry the log and replies, whose backpressure begins at fixed fractions of it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
