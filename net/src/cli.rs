@@ -5,7 +5,6 @@
 //! `main` passes it on.
 
 mod cert;
-mod cgroup;
 pub(crate) mod cluster;
 mod config;
 pub(crate) mod data;

@@ -19,6 +19,8 @@
 //! The file has at most 1 MiB and 63 peers, and every key has a range.
 
 pub(crate) mod auto_cpus;
+#[doc(hidden)]
+pub mod cgroup;
 mod check;
 pub(crate) mod error;
 mod eviction;
@@ -210,19 +212,29 @@ impl Config {
     /// Makes `limit_bytes` the default of `node.resident_max`, and lowers that of `node.memory_max`, so that the process fits into
     /// both with room for the write-ahead log, buffers and copies. `u64::MAX` stands for no limit.
     pub fn default_to_memory_limit(&mut self, limit_bytes: u64) {
+        self.share_memory_limit(limit_bytes, 0);
+    }
+
+    /// As [`Config::default_to_memory_limit`], in a program that holds `program_bytes` already.
+    ///
+    /// The resident limit covers the whole process, as the kernel's does, so it follows the program's use by itself. If the program
+    /// leaves too little below it, the node would evict keys and block the writes of its groups from the start. It then gets no
+    /// resident limit, and `node.memory_max` fits what is left.
+    fn share_memory_limit(&mut self, limit_bytes: u64, program_bytes: u64) {
         const PROCESS_BYTES: u64 = 64 << 20;
         const MIB: u64 = 1 << 20;
         const EMPTY_PROCESS_BYTES: u64 = 32 << 20;
         let Some((Value::Size(log), _)) = self.value(KeyId::LogMemory) else { return };
         let wal = wal_memory::WalMemory::planned(self, auto_cpus::processors).unwrap_or_default();
         // Without a limit, cgroup v1 shows nearly 2^63. Under a very low one, an empty node would be short of memory.
-        if limit_bytes < 1 << 46 && limit_bytes / 16 * 13 >= log + wal.ring_bytes + EMPTY_PROCESS_BYTES {
+        if limit_bytes < 1 << 46 && limit_bytes / 16 * 13 >= program_bytes + log + wal.ring_bytes + EMPTY_PROCESS_BYTES
+        {
             let entry = Entry { value: Some(Value::Size(limit_bytes)), origin: Origin::Default };
             self.entries.entry(KeyId::NodeResidentMax).or_insert(entry);
         }
         let limit_bytes = match self.value(KeyId::NodeResidentMax) {
             Some((Value::Size(resident), _)) => resident.min(limit_bytes),
-            _ => limit_bytes,
+            _ => limit_bytes.saturating_sub(program_bytes),
         };
         let Some((Value::Size(default), Origin::Default)) = self.value(KeyId::MemoryMax) else { return };
         let kept_messages = log / 4;
@@ -388,6 +400,23 @@ mod tests {
             config.build_for(|| 1).unwrap().resident_bytes_max()
         };
         assert_eq!([128 << 20, 144 << 20, u64::MAX].map(resident_max), [None, Some(144 << 20), None]);
+    }
+
+    #[test]
+    fn an_embedded_node_has_the_limits_of_a_daemon_unless_its_program_nearly_fills_them() {
+        let limits_mib = |lines: &str, program_mib: u64| {
+            let peer = "[[peers]]\nid = 2\npeer = '127.0.0.1:7620'\n[[peers]]\nid = 3\npeer = '127.0.0.1:7640'\n";
+            let built = Config::from_text("node.toml", &format!("[node]\nid = 1\n{lines}\n{peer}")).build().unwrap();
+            let settings = built.with_memory_limit(4 << 30, program_mib << 20).unwrap();
+            assert_eq!(settings.peers(), built.peers());
+            (settings.resident_bytes_max().map(|bytes| bytes >> 20), settings.node().memory_bytes_max >> 20)
+        };
+        // The log, its messages, the ring, the batches and the process take 176 MiB.
+        assert_eq!(limits_mib("", 0), (Some(4096), (4096 - 176) / 4 * 3));
+        assert_eq!(limits_mib("", 2048), limits_mib("", 0));
+        assert_eq!(limits_mib("", 3584), (None, (512 - 176) / 4 * 3));
+        assert_eq!(limits_mib("resident_max = '1 GiB'", 3584), (Some(1024), (1024 - 176) / 4 * 3));
+        assert_eq!(limits_mib("memory_max = '8 GiB'", 0), (Some(4096), 8192));
     }
 
     #[test]

@@ -27,7 +27,7 @@ use quorate_engine::machine::custom::Machines;
 use thiserror::Error;
 
 use crate::admin;
-use crate::config::{DatabaseAddress, ListenerName, Settings};
+use crate::config::{ConfigErrors, DatabaseAddress, ListenerName, Settings};
 use crate::context::Shared;
 use crate::context::bell::Wakeup;
 use crate::context::conflict::marker_path;
@@ -135,6 +135,9 @@ pub enum StartError {
     /// The settings do not fit together.
     #[error(transparent)]
     Facts(#[from] FactsError),
+    /// The settings do not fit the default of `node.memory_max` on this host.
+    #[error("with the default node.memory_max for the memory that is available: {0}")]
+    Memory(ConfigErrors),
     /// A listener cannot be opened.
     #[error("cannot listen at {address} ({key}): {source}")]
     Listen {
@@ -231,6 +234,9 @@ impl Node {
     /// Starts a node and returns once it is listening. Its groups may still be waiting for other nodes. With `cluster.join`, the
     /// first start waits up to a minute for a member, and `Birth::Create` counts as `Birth::Join`. It waits up to three
     /// seconds for addresses that are in use.
+    ///
+    /// Unless they are set, `node.resident_max` and `node.memory_max` now get their defaults for this host or cgroup.
+    /// [`Node::facts`] has the resulting settings.
     ///
     /// # Errors
     /// The cause and its remedy. Nothing is left running.

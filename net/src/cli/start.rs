@@ -6,7 +6,7 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::getpid;
 use quorate_engine::control::directory::Location;
 use quorate_engine::machine::custom::Machines;
-use quorate_server::config::Settings;
+use quorate_server::config::{Settings, cgroup};
 use quorate_server::control::resolve_settings;
 use quorate_server::node::{Birth, Handle, Node};
 use sd_notify::NotifyState;
@@ -15,7 +15,7 @@ use super::config::render_notes;
 use super::signals::Interruptible;
 use super::start_flags::StartFlags;
 use super::terminal::{Paint, Stream};
-use super::{Exit, Failure, cgroup, logging};
+use super::{Exit, Failure, logging};
 
 /// What `start` takes.
 #[derive(Debug, Args)]

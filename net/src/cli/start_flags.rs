@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use quorate_server::config::Kind;
-use quorate_server::config::{Config, Flag, FlagTarget, Key, KeyId, Sources};
+use quorate_server::config::{Config, Flag, FlagTarget, Key, KeyId, Sources, cgroup};
 
 /// What was said on the command line about a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl StartFlags {
             flags: self.flags.clone(),
         });
         config.default_to_single_node();
-        config.default_to_memory_limit(super::cgroup::memory_limit_bytes().unwrap_or(u64::MAX));
+        config.default_to_memory_limit(cgroup::memory_limit_bytes());
         config
     }
 

@@ -20,7 +20,9 @@ fn writes_through_a_handle_outlive_the_embedded_member() {
     let cluster =
         Cluster::launch(&Shape::three().small_log().patient().cpus(&[2, 1, 1]).partitions(6), &[false, true, true]);
     let text = std::fs::read_to_string(cluster.folder().join("node-1.toml")).unwrap();
+    let text = text.replacen("[node]\n", "[node]\nresident_max = '4 GiB'\n", 1);
     let node = Node::start(Config::from_text("node.toml", &text).build().unwrap(), Birth::Create).unwrap();
+    assert!(node.facts().settings.node().memory_bytes_max < 3 << 30, "the default fits the resident limit");
     let handle = node.handle();
     let keys: Vec<String> = (0..30).map(|number| format!("count:{number}")).collect();
     for key in &keys {

@@ -25,7 +25,7 @@ use super::security::Protection;
 use super::table_map::TableMap;
 use super::types::{CpuPlan, DatabaseAddress, Durability, Endpoint, Io, ListenerName, Poll, Secret, SinkMode};
 use super::value::Value;
-use super::{Config, Entries, Entry};
+use super::{Config, ConfigErrors, Entries, Entry, PeerEntries};
 
 pub use super::note::Note;
 
@@ -47,6 +47,7 @@ pub struct Settings {
     values: FlatMap<KeyId, Value>,
     /// What these were built from.
     entries: Entries,
+    peer_entries: Vec<PeerEntries>,
     inherited: Option<SharedSettings>,
 }
 
@@ -482,6 +483,15 @@ impl Settings {
         let assigned =
             [(KeyId::NodeId, Value::Count(node.0.into())), (KeyId::DataDir, Value::Path(self.node.data_dir.clone()))];
         Ok(shared.under(&self.entries, assigned).build()?)
+    }
+
+    /// Returns these settings with the default memory limits of a node whose program holds `program_bytes` of `limit_bytes`.
+    pub(crate) fn with_memory_limit(&self, limit_bytes: u64, program_bytes: u64) -> Result<Self, ConfigErrors> {
+        let (entries, peers, inherited) = (self.entries.clone(), self.peer_entries.clone(), self.inherited.clone());
+        let mut config = Config { entries, peers, inherited, ..Config::default() };
+        config.share_memory_limit(limit_bytes, program_bytes);
+        // `auto` leaves one processor over, so it chooses as before unless the memory is too small for that.
+        config.build_for(|| usize::from(self.node.cpus.count()) + 1)
     }
 
     /// Returns the settings with which this node founds a cluster instead of joining one, if they allow a bare start.

@@ -3,7 +3,8 @@
 use quorate_engine::machine::custom::{Machine, Machines};
 
 use super::{Birth, Node, StartError};
-use crate::config::Settings;
+use crate::config::{Settings, cgroup};
+use crate::context::memory::unreclaimable_bytes;
 
 /// Describes a node before it starts. See [`Node::builder`].
 #[derive(Debug)]
@@ -36,11 +37,13 @@ impl NodeBuilder {
     /// # Errors
     /// As [`Node::start`].
     pub fn start(self, birth: Birth) -> Result<Node, StartError> {
-        self.start_then(birth, |_| ())
+        let (limit_bytes, program_bytes) = (cgroup::memory_limit_bytes(), unreclaimable_bytes().unwrap_or(0));
+        let settings = self.settings.with_memory_limit(limit_bytes, program_bytes).map_err(StartError::Memory)?;
+        Self { settings, ..self }.start_then(birth, |_| ())
     }
 
     /// Starts the node, and calls `on_loaded` once any saved data is loaded, before it answers a client. Until then the process
-    /// may end without losing that data.
+    /// may end without losing that data. The caller has applied the default memory limits.
     #[doc(hidden)]
     pub fn start_then(self, birth: Birth, on_loaded: impl FnOnce(&Node)) -> Result<Node, StartError> {
         Node::start_with(self.settings, self.machines, birth, Box::new(on_loaded))

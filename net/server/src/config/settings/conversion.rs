@@ -46,6 +46,7 @@ impl Settings {
                 None => core_nodes(config).into_iter().map(|id| NodeId(narrow(id))).collect(),
             },
             entries: config.entries.clone(),
+            peer_entries: config.peers.clone(),
             inherited: config.inherited.clone(),
             notes: Vec::new(),
             values: KEYS.iter().filter_map(|key| Some((key.id, config.value(key.id)?.0))).collect(),

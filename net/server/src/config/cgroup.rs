@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
-use quorate_server::config::Settings;
-use quorate_server::config::units::format_size;
+use super::Settings;
+use super::units::format_size;
 
-/// Returns the lower of the cgroup's limit and the host's memory.
-pub(super) fn memory_limit_bytes() -> Option<u64> {
-    read_memory_limit(|path| std::fs::read_to_string(path).ok())
+/// Returns the lower of the cgroup's limit and the host's memory, or `u64::MAX` if neither is known.
+#[must_use]
+pub fn memory_limit_bytes() -> u64 {
+    read_memory_limit(|path| std::fs::read_to_string(path).ok()).unwrap_or(u64::MAX)
 }
 
 fn read_memory_limit(read_file: impl Fn(&Path) -> Option<String>) -> Option<u64> {
@@ -19,7 +20,7 @@ fn read_memory_limit(read_file: impl Fn(&Path) -> Option<String>) -> Option<u64>
 }
 
 /// Warns of each limit that the settings exceed.
-pub(super) fn warn_of_limits(settings: &Settings) {
+pub fn warn_of_limits(settings: &Settings) {
     let (limits, node) = (Limits::read(|path| std::fs::read_to_string(path).ok()), settings.node());
     if let Some(limit) = limits.memory_bytes.filter(|limit| node.memory_bytes_max + node.log_bytes > *limit) {
         let [data, log, limit] = [node.memory_bytes_max, node.log_bytes, limit].map(format_size);
