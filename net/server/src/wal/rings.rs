@@ -2,14 +2,15 @@
 //!
 //! Each process has a directory in `node.ring_dir`, with a ring for each CPU. Its manifest names that directory, which is never in
 //! `node.data_dir`: a volume that is rolled back would take the rings back too. The file `owner` is locked while the process runs,
-//! and says where its log is. So any node can free the rings of a log that has been deleted.
+//! and says where its log is. So any node can free the rings of a log that has been deleted. A log that has been moved looks the
+//! same, so such orphans stay for a while.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use quorate_engine::control::state::Saved;
 use quorate_engine::wal::{Mapping, Ring, WalError, drain_ring};
@@ -27,6 +28,11 @@ use crate::io::random::random_id;
 pub(crate) const DEFAULT_DIR: &str = "/dev/shm";
 const PREFIX: &str = "quorate-ring-";
 const OWNER: &str = "owner";
+/// An empty file, from when a sweep first missed the directory of the log.
+const ORPHANED: &str = "orphaned";
+const ORPHAN_GRACE: Duration = Duration::from_hours(1);
+/// For all orphans together. They also get no more than a quarter of the tmpfs.
+const ORPHAN_BYTES_MAX: u64 = 512 << 20;
 /// With less, each batch of a checkpoint would make acknowledgements wait for the disk.
 const RING_BYTES_MIN: usize = 1 << 20;
 /// A process that has just died, or one that sweeps, holds the lock only for a moment.
@@ -62,7 +68,7 @@ impl RingDir {
         if !is_tmpfs(&parent)? {
             return Err(io::Error::other("it is not on a tmpfs"));
         }
-        sweep(&parent);
+        sweep(&parent, SystemTime::now(), orphan_bytes_max(&parent));
         let path = parent.join(format!("{PREFIX}{:016x}", random_id()?));
         let name = path.to_str().ok_or_else(|| io::Error::other("its path is not UTF-8"))?.to_owned();
         let (parent_user, owner) = (fs::metadata(&parent)?.uid(), Owner::of(log_dir)?);
@@ -140,6 +146,11 @@ impl Owner {
     fn of(log_dir: &Path) -> io::Result<Self> {
         let path = log_dir.canonicalize()?;
         Ok(Self { ancestors: path.ancestors().map(identity).collect::<io::Result<_>>()?, path: path.into() })
+    }
+
+    /// Whether the directory of the log has been neither moved nor deleted.
+    fn is_in_place(&self) -> bool {
+        identity(Path::new(&self.path)).is_ok_and(|found| self.ancestors.first() == Some(&found))
     }
 
     /// Whether this process would see the log if it existed. Another container or an unmounted volume may have it.
@@ -233,27 +244,66 @@ fn lock_for(path: &Path, log_dir: &Path) -> io::Result<File> {
     Err(io::Error::new(ErrorKind::ResourceBusy, "its process still runs, so this directory is a copy of that one's"))
 }
 
-fn sweep(parent: &Path) {
+/// Removes unused rings, except for the latest orphans that fit into `room_bytes`.
+fn sweep(parent: &Path, now: SystemTime, mut room_bytes: u64) {
     let entries = fs::read_dir(parent).into_iter().flatten().flatten();
     let rings = entries.filter(|entry| entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes()));
-    rings.for_each(|entry| remove_if_unused(&entry.path()));
+    let mut orphans = Vec::new();
+    for path in rings.map(|entry| entry.path()) {
+        if_unused(&path, |owner| {
+            if owner.is_in_place() {
+                let _ = fs::remove_dir_all(&path);
+            } else {
+                orphans.push((orphaned_at(&path, now).unwrap_or(now), path.clone()));
+            }
+        });
+    }
+    orphans.sort();
+    for (since, path) in orphans.into_iter().rev() {
+        let files = fs::read_dir(&path).into_iter().flatten().flatten();
+        let bytes: u64 = files.filter_map(|file| file.metadata().ok()).map(|metadata| metadata.len()).sum();
+        if bytes <= room_bytes && now.duration_since(since).unwrap_or_default() < ORPHAN_GRACE {
+            room_bytes -= bytes;
+        } else {
+            remove_if_unused(&path);
+        }
+    }
+}
+
+/// Returns the `now` of the first call for these rings.
+fn orphaned_at(path: &Path, now: SystemTime) -> io::Result<SystemTime> {
+    let marker = path.join(ORPHANED);
+    if let Ok(file) = File::create_new(&marker) {
+        file.set_modified(now)?;
+    }
+    fs::metadata(marker)?.modified()
+}
+
+fn orphan_bytes_max(parent: &Path) -> u64 {
+    let limited = statvfs(parent).ok().filter(|tmpfs| tmpfs.f_blocks > 0);
+    limited.map_or(u64::MAX, |tmpfs| tmpfs.f_blocks.saturating_mul(tmpfs.f_frsize) / 4).min(ORPHAN_BYTES_MAX)
 }
 
 /// Removes the rings of a process that has ended, if no manifest names them. In doubt they stay.
 pub(crate) fn remove_if_unused(path: &Path) {
-    let lock_if_unused = || {
-        is_dir_of(path, geteuid().as_raw()).ok().filter(|is_own| *is_own)?;
-        let lock = File::open(path.join(OWNER)).ok().filter(|file| file.try_lock().is_ok())?;
-        let owner = serde_json::from_reader(io::BufReader::new(&lock)).ok().filter(Owner::is_in_sight)?;
-        let is_unused = match manifest::load::<Manifest>(Path::new(&owner.path)) {
-            Ok(manifest) => manifest.rings.is_none_or(|named| Path::new(&named).file_name() != path.file_name()),
-            Err(error) => matches!(error, WalError::Io(error) if error.kind() == ErrorKind::NotFound),
-        };
-        is_unused.then_some(lock)
+    if_unused(path, |_| drop(fs::remove_dir_all(path)));
+}
+
+/// Calls `act` under the lock of the rings, if their process has ended and no manifest at the path of its log names them.
+fn if_unused(path: &Path, act: impl FnOnce(&Owner)) {
+    let is_own = is_dir_of(path, geteuid().as_raw()).unwrap_or(false);
+    let file = is_own.then(|| File::open(path.join(OWNER)).ok()).flatten();
+    let Some(lock) = file.filter(|file| file.try_lock().is_ok()) else { return };
+    let is_unused = |owner: &Owner| match manifest::load::<Manifest>(Path::new(&owner.path)) {
+        Ok(manifest) => manifest.rings.is_none_or(|named| Path::new(&named).file_name() != path.file_name()),
+        Err(error) => matches!(error, WalError::Io(error) if error.kind() == ErrorKind::NotFound),
     };
-    if let Some(_lock) = lock_if_unused() {
-        let _ = fs::remove_dir_all(path);
+    let owner: Option<Owner> = serde_json::from_reader(io::BufReader::new(&lock)).ok();
+    if let Some(owner) = owner.filter(Owner::is_in_sight).filter(is_unused) {
+        act(&owner);
     }
+    // Closing is not enough: a child that is being spawned shares the lock until it executes its program.
+    let _ = lock.unlock();
 }
 
 fn is_tmpfs(path: &Path) -> io::Result<bool> {
@@ -277,8 +327,12 @@ mod tests {
     fn killed(parent: &Path) -> (tempfile::TempDir, PathBuf) {
         let log_dir = tempfile::tempdir().unwrap();
         let (dir, _) = RingDir::create(parent, log_dir.path(), 2, 4096).unwrap();
+        (log_dir, kill(dir))
+    }
+
+    fn kill(dir: RingDir) -> PathBuf {
         dir.lock.as_ref().unwrap().unlock().unwrap();
-        (log_dir, core::mem::ManuallyDrop::new(dir).path.clone())
+        core::mem::ManuallyDrop::new(dir).path.clone()
     }
 
     #[test]
@@ -292,11 +346,42 @@ mod tests {
         let unseen = Owner { path: "/data/saved-1".into(), ancestors: vec![(u64::MAX, 1); 3] };
         fs::write(of_unseen.join(OWNER), crate::json::to_vec(&unseen)).unwrap();
         let (_, of_deleted) = killed(parent.path());
-        sweep(parent.path());
-        let paths = [running.path.clone(), of_damaged, of_unseen, of_deleted];
+        sweep(parent.path(), SystemTime::now(), 0);
+        let (_empty_log, of_empty) = killed(parent.path());
+        assert!(!of_deleted.exists());
+        sweep(parent.path(), SystemTime::now(), u64::MAX);
+        let paths = [running.path.clone(), of_damaged, of_unseen, of_empty];
         assert_eq!(paths.each_ref().map(|path| path.exists()), [true, true, true, false]);
         drop(running);
         assert!(!paths[0].exists());
+    }
+
+    #[test]
+    fn the_rings_of_a_moved_log_outlast_the_start_of_another_node_until_the_grace_time_ends() {
+        let (parent, folder) = (tempfile::tempdir_in(DEFAULT_DIR).unwrap(), tempfile::tempdir().unwrap());
+        let (old, new) = (folder.path().join("old"), folder.path().join("new"));
+        ["1", "2"].into_iter().for_each(|node| fs::create_dir_all(old.join(node)).unwrap());
+        let of_moved = kill(RingDir::create(parent.path(), &old.join("2"), 1, 4096).unwrap().0);
+        fs::rename(&old, &new).unwrap();
+        let _first = RingDir::create(parent.path(), &new.join("1"), 1, 4096).unwrap();
+        let since = fs::metadata(of_moved.join(ORPHANED)).unwrap().modified().unwrap();
+        for (elapsed, is_kept) in [(ORPHAN_GRACE / 2, true), (ORPHAN_GRACE, false)] {
+            sweep(parent.path(), since + elapsed, u64::MAX);
+            assert_eq!(of_moved.join("0").exists(), is_kept, "{elapsed:?}");
+        }
+    }
+
+    #[test]
+    fn the_oldest_orphans_go_when_they_take_too_much_room() {
+        let (parent, now) = (tempfile::tempdir_in(DEFAULT_DIR).unwrap(), SystemTime::now());
+        let orphans = [1, 3, 2].map(|minutes| {
+            let (_, path) = killed(parent.path());
+            orphaned_at(&path, now - Duration::from_mins(minutes)).unwrap();
+            path
+        });
+        // Each takes two pages, and a little for its owner.
+        sweep(parent.path(), now, 6 * 4096);
+        assert_eq!(orphans.map(|path| path.exists()), [true, false, true]);
     }
 
     #[test]
@@ -313,7 +398,7 @@ mod tests {
             damage(dir.path()).unwrap();
             assert!(!dir.is_intact());
             assert_eq!(dir.recreate().unwrap().len(), 2);
-            sweep(parent.path());
+            sweep(parent.path(), SystemTime::now(), 0);
             assert!(dir.is_intact());
         }
     }
