@@ -17,7 +17,8 @@ pub(crate) struct Rings {
 #[derive(Debug)]
 pub(crate) enum RingChange {
     Move(Box<dyn Mapping>),
-    Suspend,
+    /// With private memory to wait in, if there is any. The removed file takes room in the tmpfs as long as it is mapped.
+    Suspend(Option<Box<dyn Mapping>>),
 }
 
 impl Rings {
@@ -44,7 +45,12 @@ impl Rings {
         let change = self.changes.lock().get_mut(usize::from(cpu.0)).and_then(Option::take);
         match change {
             Some(RingChange::Move(mapping)) => ring.move_to(mapping),
-            Some(RingChange::Suspend) => ring.suspend(),
+            Some(RingChange::Suspend(private)) => {
+                if let Some(mapping) = private {
+                    ring.move_to(mapping);
+                }
+                ring.suspend();
+            }
             None => {}
         }
     }

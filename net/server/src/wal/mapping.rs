@@ -18,6 +18,11 @@ impl FileMapping {
         // SAFETY: no other process changes the file while it is mapped, because its directory is private and locked.
         unsafe { MmapOptions::new().populate().map_mut(file) }.map(Self)
     }
+
+    /// Maps zeros without a file, which end with the process. Only the pages that are written take memory.
+    pub(super) fn anonymous(len_bytes: usize) -> io::Result<Self> {
+        MmapMut::map_anon(len_bytes).map(Self)
+    }
 }
 
 impl Mapping for FileMapping {

@@ -64,7 +64,7 @@ fn keep(mut dir: RingDir, shared: &Shared, stopped: &Receiver<()>) {
             Err(_) if is_suspended => {}
             Err(error) => {
                 is_suspended = true;
-                post((0..dir.count()).map(|_| RingChange::Suspend).collect());
+                post(dir.suspensions());
                 tracing::warn!(
                     path = %dir.path().display(),
                     %error,

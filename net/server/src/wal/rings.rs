@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::disk::FileDisk;
 use super::manifest::{self, Manifest};
 use super::mapping::FileMapping;
-use crate::context::rings::Rings;
+use crate::context::rings::{RingChange, Rings};
 use crate::io::private_file;
 use crate::io::random::random_id;
 
@@ -81,8 +81,10 @@ impl RingDir {
         &self.path
     }
 
-    pub(super) fn count(&self) -> u16 {
-        self.count
+    /// Returns the change for each CPU that suspends its ring and unmaps its file.
+    pub(super) fn suspensions(&self) -> Vec<RingChange> {
+        let private = || -> Option<Box<dyn Mapping>> { Some(Box::new(FileMapping::anonymous(self.ring_bytes).ok()?)) };
+        (0..self.count).map(|_| RingChange::Suspend(private())).collect()
     }
 
     /// Whether the next process would find the files that this one has mapped.
@@ -96,12 +98,14 @@ impl RingDir {
         if !(is_dir_of(parent, self.parent_user)? && is_tmpfs(parent)?) {
             return Err(io::Error::other("node.ring_dir has another owner now, or is not on a tmpfs"));
         }
+        // What is left of the old files is of no use, and the new ones may need its room.
+        if is_dir_of(&self.path, geteuid().as_raw()).unwrap_or(false) {
+            fs::remove_dir_all(&self.path)?;
+        }
+        self.lock = None;
         // A failed attempt would fill the tmpfs for a moment.
         if free_bytes(parent) / usize::from(self.count.max(1)) < self.ring_bytes {
             return Err(ErrorKind::StorageFull.into());
-        }
-        if is_dir_of(&self.path, geteuid().as_raw()).unwrap_or(false) {
-            fs::remove_dir_all(&self.path)?;
         }
         self.create_files()
     }
@@ -321,6 +325,8 @@ fn identity(path: &Path) -> io::Result<(u64, u64)> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_engine::ids::CpuId;
+
     use super::*;
 
     /// Returns a log's directory, and rings for it whose process has been killed.
@@ -401,6 +407,32 @@ mod tests {
             sweep(parent.path(), SystemTime::now(), 0);
             assert!(dir.is_intact());
         }
+    }
+
+    #[test]
+    fn a_suspended_ring_gives_up_the_room_of_its_file_and_can_be_put_back() {
+        let (parent, log_dir) = (tempfile::tempdir_in(DEFAULT_DIR).unwrap(), tempfile::tempdir().unwrap());
+        let (mut dir, rings) = RingDir::create(parent.path(), log_dir.path(), 1, 4096).unwrap();
+        let (mut ring, file) = (rings.take(CpuId(0)).unwrap(), dir.path().join("0"));
+        let is_mapped = || fs::read_to_string("/proc/self/maps").unwrap().contains(file.to_str().unwrap());
+        let content = fs::read(&file).unwrap();
+        fs::remove_dir_all(dir.path()).unwrap();
+        rings.set_changes(dir.suspensions());
+        rings.apply_change(CpuId(0), &mut ring);
+        assert!(!is_mapped());
+        rings.set_changes(dir.recreate().unwrap().into_iter().map(RingChange::Move).collect());
+        rings.apply_change(CpuId(0), &mut ring);
+        assert_eq!(fs::read(&file).unwrap(), content);
+    }
+
+    #[test]
+    fn the_remains_of_the_old_files_go_even_if_the_new_ones_do_not_fit_yet() {
+        let (parent, log_dir) = (tempfile::tempdir_in(DEFAULT_DIR).unwrap(), tempfile::tempdir().unwrap());
+        let (mut dir, _rings) = RingDir::create(parent.path(), log_dir.path(), 1, 4096).unwrap();
+        fs::remove_file(dir.path().join(OWNER)).unwrap();
+        dir.ring_bytes = usize::MAX;
+        assert!(dir.recreate().is_err());
+        assert!(!dir.path().exists());
     }
 
     #[test]
