@@ -226,10 +226,14 @@ pub(super) fn free_bytes(path: &Path) -> usize {
 /// Whether [`DEFAULT_DIR`] is that of a container, which gets a new one at each start. That of a pod outlives its containers.
 pub(super) fn is_default_dir_short_lived() -> bool {
     let is_container = ["/.dockerenv", "/run/.containerenv"].iter().any(|marker| Path::new(marker).exists());
-    let is_own = |mounts: String| mounts.lines().any(|mount| mount.split(' ').take(2).eq(["shm", DEFAULT_DIR]));
     is_container
         && std::env::var_os("KUBERNETES_SERVICE_HOST").is_none()
-        && fs::read_to_string("/proc/mounts").is_ok_and(is_own)
+        && fs::read_to_string("/proc/mounts").is_ok_and(|mounts| has_own_default_dir(&mounts))
+}
+
+/// Docker and Podman name the tmpfs that they create for a container `shm`. One of the host keeps its name.
+fn has_own_default_dir(mounts: &str) -> bool {
+    mounts.lines().any(|mount| mount.split(' ').take(2).eq(["shm", DEFAULT_DIR]))
 }
 
 /// Locks the rings of a log. After a reboot, any user could have made a directory of their name.
@@ -325,9 +329,17 @@ fn identity(path: &Path) -> io::Result<(u64, u64)> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use quorate_engine::ids::CpuId;
 
     use super::*;
+    use crate::config::Config;
+    use crate::context::Shared;
+    use crate::context::bell::Wakeup;
+    use crate::context::facts::Facts;
+    use crate::io::clock;
+    use crate::wal::dir::WalDir;
 
     /// Returns a log's directory, and rings for it whose process has been killed.
     fn killed(parent: &Path) -> (tempfile::TempDir, PathBuf) {
@@ -439,6 +451,25 @@ mod tests {
     fn rings_shrink_to_half_of_the_free_room_but_not_below_a_minimum() {
         let mib = |free_mib: usize, count: u16| fit(free_mib << 20, count, 4 << 20) >> 20;
         assert_eq!([mib(64, 1), mib(64, 8), mib(64, 12), mib(64, 48), mib(0, 1)], [4, 4, 2, 1, 1]);
+    }
+
+    #[test]
+    fn the_tmpfs_of_a_container_is_told_from_one_of_its_host() {
+        let is_own = |mount: &str| has_own_default_dir(&format!("overlay / overlay rw 0 0\n{mount} tmpfs rw 0 0\n"));
+        assert_eq!(["shm /dev/shm", "tmpfs /dev/shm", "shm /dev/shm2"].map(is_own), [true, false, false]);
+    }
+
+    #[test]
+    fn a_node_that_cannot_create_rings_starts_without_unless_their_directory_was_chosen() {
+        for (ring_dir, starts) in [("", true), ("ring_dir = '/dev/shm'", false)] {
+            // The rings cannot name a log that does not exist.
+            let text = format!("[cluster]\nreplicas = 1\n[node]\nid = 1\ndata_dir = '/nonexistent'\n{ring_dir}\n");
+            let facts = Facts::new(Config::from_text("node.toml", &text).build().unwrap(), clock::now()).unwrap();
+            let bells: Vec<_> = (0..facts.cpu_count).map(|_| Wakeup::new()).collect();
+            let shared = Arc::new(Shared::new(&facts, &bells, None));
+            assert_eq!(WalDir::new(&facts).create_rings(&facts, &shared).is_ok(), starts, "{ring_dir}");
+            assert!(shared.rings.get().is_none());
+        }
     }
 
     #[test]
