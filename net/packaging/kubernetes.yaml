@@ -1,4 +1,4 @@
-# Three nodes. Put the image where your cluster can pull it, then:
+# Three nodes, for Kubernetes 1.29 or later. Put the image where your cluster can pull it, then:
 #   kubectl create secret generic quorate --from-literal=cluster-secret=... --from-literal=client-password=...
 #   kubectl apply -f net/packaging/kubernetes.yaml
 apiVersion: v1
@@ -56,6 +56,29 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {app: quorate}
+      initContainers:
+        # A pod that is deleted while its node is down, as in a crash loop, would take the last writes with it. Kubernetes stops
+        # this sidecar after the node, and it then writes them to the volume. An OOM kill of the node's container spares it.
+        - name: flush-rings
+          image: quorate
+          imagePullPolicy: IfNotPresent
+          restartPolicy: Always
+          command:
+            - sh
+            - -c
+            # The flush fails as long as the node runs.
+            - |
+              trap : TERM
+              sleep infinity &
+              wait
+              kill $!
+              until quorate flush-rings "$QUORATE_NODE__DATA_DIR"/saved-*; do sleep 0.2; done
+          resources:
+            requests: {cpu: 10m, memory: 16Mi}
+            limits: {memory: 512Mi}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/quorate}
+            - {name: ring, mountPath: /dev/shm}
       containers:
         - name: quorate
           image: quorate

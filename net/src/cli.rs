@@ -47,6 +47,7 @@ pub use cluster::{events, status};
 use data::backup;
 use data::copy;
 use data::export;
+use data::flush_rings;
 use data::machine;
 use data::restore;
 use data::sink;
@@ -75,6 +76,9 @@ enum Command {
     Backup(backup::Arguments),
     /// Prepare a node of a new cluster from a backup; takes the configuration of `start`
     Restore(restore::Arguments),
+    /// Write the rings of a crashed node to its logs, as its next start would
+    #[command(hide = true)]
+    FlushRings(flush_rings::Arguments),
     /// Copy all keys from one Redis-compatible server to another, such as from Redis to Quorate
     Copy(copy::Arguments),
     /// Run a temporary three-node cluster on this machine
@@ -224,6 +228,7 @@ pub fn run_with(machines: Machines, arguments: impl IntoIterator<Item = OsString
         Command::Stop(arguments) => stop::run(&arguments),
         Command::Backup(arguments) => backup::run(&machines, &arguments),
         Command::Restore(arguments) => restore::run(machines, &arguments),
+        Command::FlushRings(arguments) => flush_rings::run(&arguments),
         Command::Copy(arguments) => copy::run(&arguments),
         Command::Dev(arguments) => dev::run(&arguments),
         Command::Demo(arguments) => demo::run(&arguments),

@@ -3,6 +3,7 @@
 pub(super) mod backup;
 pub(super) mod copy;
 pub(super) mod export;
+pub(super) mod flush_rings;
 pub(crate) mod ingest;
 pub(super) mod machine;
 pub(crate) mod replay;

@@ -1,0 +1,23 @@
+//! `quorate flush-rings`: completes the logs of a dead node from its rings, before their tmpfs goes. The StatefulSet's sidecar runs it.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use quorate_server::wal::dir::WalDir;
+use quorate_server::wal::manifest;
+
+use crate::cli::{Exit, Failure};
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Arguments {
+    /// The directories `saved-ID` in node.data_dir. One that is missing or holds no saved data is skipped
+    #[arg(required = true)]
+    saved: Vec<PathBuf>,
+}
+
+pub(in crate::cli) fn run(Arguments { saved }: &Arguments) -> Result<Exit, Failure> {
+    for path in saved.iter().filter(|path| path.join(manifest::NAME).exists()) {
+        WalDir::free_rings(path).map_err(|error| Failure::new(Exit::Failed, error))?;
+    }
+    Ok(Exit::Done)
+}
