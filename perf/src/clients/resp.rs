@@ -124,7 +124,7 @@ impl Driver for RespDriver {
         for index in ready {
             let pipeline = &mut self.connections[*index];
             pipeline.connection.fill()?;
-            pipeline.take_replies(self.promise, completions, &mut self.refusal)?;
+            pipeline.take_replies((self.promise, &self.write), completions, &mut self.refusal)?;
         }
         Ok(())
     }
@@ -163,7 +163,7 @@ impl Pipeline {
 
     fn take_replies(
         &mut self,
-        promise: Promise,
+        (promise, write): (Promise, &WriteCommand),
         completions: &mut Vec<Completion>,
         refusal: &mut Option<String>,
     ) -> Result<(), DriverError> {
@@ -194,11 +194,7 @@ impl Pipeline {
             let Some(request) = self.sent.pop_front() else {
                 return Err(DriverError::Malformed { protocol: PROTOCOL, what: "unsolicited reply" });
             };
-            let outcome = if matches!(reply, Reply::Simple(b"OK") | Reply::Integer(1..)) {
-                Outcome::Done
-            } else {
-                Outcome::Refused
-            };
+            let outcome = if write.is_done_by(reply) { Outcome::Done } else { Outcome::Refused };
             let completion = Completion { request, outcome };
             match promise {
                 Promise::Reply => completions.push(completion),
@@ -235,6 +231,7 @@ struct WriteCommand {
     key_at: usize,
     /// Keys written in turn.
     keys: u64,
+    is_increment: bool,
 }
 
 impl WriteCommand {
@@ -245,13 +242,17 @@ impl WriteCommand {
         bytes.extend_from_slice(format!("\r\n${}\r\n", value.len()).as_bytes());
         bytes.extend_from_slice(value);
         bytes.extend_from_slice(b"\r\n");
-        Self { bytes, key_at, keys: KEYS }
+        Self { bytes, key_at, keys: KEYS, is_increment: false }
     }
 
     /// Its keys differ from those of a SET, whose values are no numbers.
     fn incr(keys: u64) -> Self {
         let bytes = encode(&["INCR", &format!("count:{}", "0".repeat(KEY_BYTES))]);
-        Self { key_at: bytes.len() - KEY_BYTES - "\r\n".len(), bytes, keys }
+        Self { key_at: bytes.len() - KEY_BYTES - "\r\n".len(), bytes, keys, is_increment: true }
+    }
+
+    fn is_done_by(&self, reply: Reply<'_>) -> bool {
+        if self.is_increment { matches!(reply, Reply::Integer(1..)) } else { reply == Reply::Simple(b"OK") }
     }
 
     fn with_key_of(&mut self, request: RequestId) -> &[u8] {
@@ -425,11 +426,11 @@ mod tests {
     fn an_increment_is_done_with_its_count() {
         let (driver, mut far) = driver(Promise::Reply);
         let mut driver = driver.incrementing();
-        send(&mut driver, 0, 1);
-        let text = commands(&mut far, "count:key:000000000001\r\n");
+        send(&mut driver, 0, 2);
+        let text = commands(&mut far, "count:key:000000000002\r\n");
         assert!(text.starts_with("*2\r\n$4\r\nINCR\r\n$22\r\ncount:key:000000000000\r\n*2"), "{text}");
-        far.send(b":1\r\n-OOM full\r\n").unwrap();
-        assert_eq!(poll_until(&mut driver, 2), [(0, Outcome::Done), (1, Outcome::Refused)]);
+        far.send(b":1\r\n-OOM full\r\n+OK\r\n").unwrap();
+        assert_eq!(poll_until(&mut driver, 3), [(0, Outcome::Done), (1, Outcome::Refused), (2, Outcome::Refused)]);
     }
 
     #[test]
