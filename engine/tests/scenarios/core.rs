@@ -1,5 +1,6 @@
 //! The consistent core: its nodes agree over a network that loses connections, and resume from their stores.
 
+mod admission;
 mod distance;
 mod exits;
 mod outdated;

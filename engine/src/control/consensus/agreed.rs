@@ -114,7 +114,7 @@ impl<S: CoreStore> Core<S> {
                 if let Some(outcome) = applied.outcome {
                     self.outputs.push_back(CoreOutput::Operated { to: *caller, number: *number, outcome });
                 }
-                vec![Proposal::Operation(*caller, *number)]
+                vec![Proposal::Operation(*caller, *number), Proposal::Placement(*caller, *number)]
             }
             Entry::Command { command: Command::Barrier { by, round }, .. } => {
                 self.end_barrier(now, *by, *round);

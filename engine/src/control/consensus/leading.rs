@@ -54,6 +54,8 @@ pub(super) enum Proposal {
     Activations,
     Change(GroupId, u64),
     Operation(ReplicaId, u64),
+    /// Accompanies an operation that may change where replicas are.
+    Placement(ReplicaId, u64),
     Observation,
 }
 

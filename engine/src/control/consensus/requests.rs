@@ -15,7 +15,7 @@ use crate::control::types::keyspace::{self, Stored};
 use crate::control::types::operation::{Decision, Operation, Outcome, Refusal, Scope};
 use crate::control::types::order::OrderError;
 use crate::control::types::record::Ask;
-use crate::control::types::reserved::{Query, Request, needs_version};
+use crate::control::types::reserved::{Change, Query, Request, needs_version};
 use crate::control::types::roster::RosterError;
 use crate::control::upgrade::OLDEST;
 use crate::util::flat::FlatMap;
@@ -168,8 +168,8 @@ impl<S: CoreStore> Core<S> {
     /// Proposes a decision that may assign replicas, if their nodes have room.
     fn admit(&mut self, now: Instant, request: (ReplicaId, u64), decision: Decision) {
         let (Role::Leader(leadership), Some(state)) = (&self.role, &self.state) else { return };
-        // An undecided operation may take the same room, or be this one. The sender retries.
-        if leadership.proposed.iter().any(|proposal| matches!(proposal, Proposal::Operation(..))) {
+        // An undecided change of placement may take the same room, or be this one. The sender retries.
+        if leadership.proposed.iter().any(|proposal| matches!(proposal, Proposal::Placement(..))) {
             return;
         }
         let ruling = match self.balancer.admit(state, now, decision) {
@@ -185,6 +185,10 @@ impl<S: CoreStore> Core<S> {
         match ruling {
             Ruling::Answer(outcome) => self.outputs.push_back(CoreOutput::Operated { to: caller, number, outcome }),
             Ruling::Propose(decision) if leadership.proposed.insert(Proposal::Operation(caller, number)) => {
+                let rules = self.state.as_ref().map(State::rules);
+                if rules.is_none_or(|rules| Change::decode(&decision, number, rules).affects_placement()) {
+                    leadership.proposed.insert(Proposal::Placement(caller, number));
+                }
                 self.consensus.propose(self.wall.stamp(now, Command::Operate { caller, number, decision }));
             }
             Ruling::Propose(_) | Ruling::Wait => {}

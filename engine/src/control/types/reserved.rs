@@ -157,6 +157,31 @@ impl<'a> Change<'a> {
         }
     }
 
+    /// Whether it may assign replicas, or change the nodes that can hold them.
+    pub(in crate::control) fn affects_placement(&self) -> bool {
+        match self {
+            Self::Resume(_)
+            | Self::RestoreKeys(_)
+            | Self::SetVoters { .. }
+            | Self::AcceptLoss(_)
+            | Self::Place(_)
+            | Self::Configure(..)
+            | Self::Drain { .. }
+            | Self::Remove(_) => true,
+            Self::Locate(_)
+            | Self::AssignId { .. }
+            | Self::SetPassword { .. }
+            | Self::Finalize(..)
+            | Self::SetUser(_)
+            | Self::Activate { .. }
+            | Self::SetKey(_)
+            | Self::DeleteKey { .. }
+            | Self::Report(_)
+            | Self::Announce(_)
+            | Self::ReplaceStore { .. } => false,
+        }
+    }
+
     fn reserved(write: Write<'a>, number: u64, rules: Rules) -> Option<Self> {
         let Write { key, value, expected } = write;
         Some(match key {
