@@ -234,6 +234,7 @@ const SCENARIOS: &[(u32, fn())] = &[
     (resuming::PROMISE_NOT_SAVED, stops::a_promise_is_kept),
     (resuming::GRANTS_NOT_SAVED, stops::a_read_lease_that_was_granted_is_waited_for),
     (durability::DAMAGE_IS_A_TAIL, stops::damage_inside_a_log_is_not_taken_for_a_torn_tail),
+    (durability::ACK_BEFORE_SYNC, rings::a_follower_acknowledges_only_what_its_ring_has),
     (durability::RING_CLAIMS_ALL, rings::all_processes_are_killed_and_resume_with_what_they_acknowledged),
     (durability::OLD_LOG_PASSES, rings::an_older_copy_of_a_log_does_not_keep_its_incarnation),
     (durability::OVERFLOW_ACKNOWLEDGED, rings::a_write_that_is_larger_than_the_ring_waits_for_the_disk),

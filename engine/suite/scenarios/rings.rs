@@ -10,7 +10,7 @@ use quorate_engine::control::state::Saved;
 use quorate_engine::ids::NodeId;
 use quorate_engine::machine::command::Command;
 use quorate_engine::output::Token;
-use quorate_engine::testing::cluster::Cluster;
+use quorate_engine::testing::cluster::{Cluster, End};
 use quorate_engine::versions::{Acknowledge, Output, Reading, Request, Submission};
 
 use crate::support::{A, B, C, Calls, G, config, warm};
@@ -72,6 +72,33 @@ pub(crate) fn all_processes_are_killed_and_resume_with_what_they_acknowledged() 
     kill_all(&mut cluster);
     assert_eq!([cluster.read(b"in flight"), cluster.read(b"collected")], ["1", "2"]);
     cluster.check();
+}
+
+/// B is killed in the turn that brings it a write, or right after it. The only other copy is lost with A's machine.
+#[test]
+pub(crate) fn a_follower_acknowledges_only_what_its_ring_has() {
+    for is_recorded in [false, true] {
+        let mut cluster = with_stalled_disks(ROOMY_BYTES);
+        cluster.write(b"k", b"old");
+        cluster.run_for(5);
+        let write = cluster.set(b"k", b"new");
+        cluster.end_turn(A);
+        cluster.deliver_unrecorded(A, B);
+        if is_recorded {
+            cluster.end_turn(B);
+        }
+        cluster.deliver_at_once(B, A);
+        let is_acknowledged = matches!(cluster.end(write), Some(End::Done(..)));
+        let killed = cluster.kill(B);
+        cluster.crash(A);
+        assert_eq!(cluster.restart_killed(killed), Saved::Acknowledged);
+        cluster.set_disk_stalled(C, false);
+        cluster.take_over(G, C);
+        cluster.run_for(300);
+        assert_eq!(cluster.read(b"k"), if is_acknowledged { "new" } else { "old" });
+        assert_eq!(is_acknowledged, is_recorded);
+        cluster.check();
+    }
 }
 
 #[test]

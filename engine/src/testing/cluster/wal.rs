@@ -99,6 +99,15 @@ impl Cluster {
         (self.end_with_log(node, disk), closed)
     }
 
+    /// As [`Cluster::deliver_at_once`], but stops after the receiver's outputs have left, and before its log or ring records the
+    /// turn. [`Cluster::kill`] then ends the process at that point.
+    pub fn deliver_unrecorded(&mut self, from: NodeId, to: NodeId) {
+        while self.hand_over(from, to) {}
+        let now = self.clock(to);
+        let Some((me, engine)) = self.nodes.get_mut(&to) else { return };
+        self.stage.perform((to, *me), engine.end_turn(now));
+    }
+
     /// Kills the process of a node. The batch in flight does not reach its files.
     ///
     /// # Panics
