@@ -1,5 +1,7 @@
 //! Limits also count the requests that are in flight and not applied yet.
 
+mod growth;
+
 use quorate_engine::config::Config;
 use quorate_engine::ids::NodeId;
 use quorate_engine::machine::answer::Answer;
@@ -24,56 +26,6 @@ fn with_memory(memory_bytes_max: usize) -> Cluster {
 
 fn command<'a>(op: Op, key: &'a [u8], value: &'a [u8], number: i64) -> Command<'a> {
     Command { value, number, ..Command::new(op, key) }
-}
-
-fn is_oom(cluster: &Cluster, token: Token) -> bool {
-    matches!(cluster.end(token), Some(End::Refused(Refusal::OutOfMemory { .. })))
-}
-
-/// Submits a thousand commands before the first is applied, then more until memory is full.
-#[track_caller]
-fn assert_memory_is_limited(what: &str, submit: impl Fn(&mut Cluster, &[u8]) -> Token) {
-    let mut cluster = with_memory(MEMORY_MAX);
-    let pipelined: Vec<Token> = (0..1_000).map(|n| submit(&mut cluster, format!("k{n}").as_bytes())).collect();
-    cluster.settle();
-    cluster.run_for(2);
-    let refused = pipelined.iter().filter(|token| is_oom(&cluster, **token)).count();
-    assert!(refused > 0, "{what}: no command is refused");
-    for n in 1_000..2_000 {
-        submit(&mut cluster, format!("k{n}").as_bytes());
-        cluster.settle();
-    }
-    let used = cluster.engine(A).used_bytes();
-    assert!(used <= MEMORY_MAX, "{what}: {used} bytes are used of {MEMORY_MAX}");
-    assert!(used > MEMORY_MAX / 4, "{what}: {used} bytes are used, and more are refused");
-    cluster.check();
-}
-
-#[test]
-fn memory_is_limited_whatever_is_written() {
-    assert_memory_is_limited("set", |cluster, key| cluster.set(key, b""));
-    assert_memory_is_limited("append", |cluster, key| cluster.submit(command(Op::Append, key, b"x", 0)));
-    assert_memory_is_limited("set range", |cluster, key| cluster.submit(command(Op::SetRange, key, b"x", 1_000)));
-    assert_memory_is_limited("increment", |cluster, key| cluster.submit(command(Op::Increment, key, b"", i64::MIN)));
-    assert_memory_is_limited("increment float", |cluster, key| {
-        cluster.submit(command(Op::IncrementFloat, key, b"-2.2250738585072011e-308", 0))
-    });
-    assert_memory_is_limited("set many", |cluster, key| {
-        let keys: Vec<Vec<u8>> = (0..20).map(|n| [format!("{n}{{").as_bytes(), key, b"}"].concat()).collect();
-        let list: Vec<&[u8]> = keys.iter().flat_map(|key| [&key[..], b""]).collect();
-        cluster.submit(command(Op::SetMany, b"", &items(list), 0))
-    });
-    assert_memory_is_limited("hash set", |cluster, key| {
-        let fields: Vec<[u8; 1]> = (0..20).map(|n| [n]).collect();
-        let list: Vec<&[u8]> = fields.iter().flat_map(|field| [&field[..], b""]).collect();
-        cluster.submit(command(Op::HashSet, key, &items(list), 0))
-    });
-    assert_memory_is_limited("hash increment", |cluster, key| {
-        cluster.submit(command(Op::HashIncrement, key, b"field", i64::MIN))
-    });
-    assert_memory_is_limited("hash increment float", |cluster, key| {
-        cluster.submit(command(Op::HashIncrementFloat, key, &items(["field", "1e308"]), 0))
-    });
 }
 
 #[test]

@@ -17,7 +17,7 @@ use quorate_engine::machine::custom::{Context, Machine, Machines, RestoreError};
 use quorate_engine::slots::SlotMap;
 use quorate_engine::testing::machine::check;
 
-const SOUND: u8 = 0;
+pub(crate) const SOUND: u8 = 0;
 const HASH_ORDER: u8 = 1;
 const FORGETFUL: u8 = 2;
 const GLOBAL: u8 = 3;
@@ -28,7 +28,7 @@ const BLIND_DIGEST: u8 = 7;
 
 /// A list of bytes, with one of the mistakes above.
 #[derive(Default)]
-struct List<const MISTAKE: u8, const LAST: u32 = 1> {
+pub(crate) struct List<const MISTAKE: u8, const LAST: u32 = 1> {
     bytes: Vec<u8>,
     inputs: u8,
 }
