@@ -285,7 +285,7 @@ fn producers_that_trim_leave_room_for_the_workers() {
 #[test]
 fn repeated_writes_to_one_key_evict_only_for_what_they_add() {
     const COUNT: &str = "for i = 1, 10000 do redis.call('HINCRBY', 'n', 'f', 1) end return 1";
-    let cluster = Cluster::start(&one_cache());
+    let cluster = Cluster::start(&one_cache().patient());
     let (resp, keys) = (&mut cluster.connect(2), names("cache:", 0..5_000));
     assert_eq!(resp.ask(&["SETBIT", "b", "400000", "1"]), Reply::Int(0));
     fill(resp, &keys);

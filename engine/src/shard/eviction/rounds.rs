@@ -25,6 +25,8 @@ pub(super) struct Shortage {
     due_at: Instant,
     /// When it began or a key was last evicted, and the engine's count of them then.
     progress: (Instant, u64),
+    /// For how long rounds have been tried since then, as of the last one. A pause of this thread does not count.
+    tried: (Duration, Instant),
     /// How many keys were looked at since the last candidate.
     fruitless: usize,
     /// Whether that was all of them.
@@ -51,6 +53,7 @@ impl Shortage {
         Self {
             due_at: now,
             progress,
+            tried: (Duration::ZERO, now),
             fruitless: 0,
             is_exhausted: false,
             chosen_at: None,
@@ -71,14 +74,15 @@ impl Shortage {
     /// Begins a round. Returns how many bytes it should choose, and how.
     pub(super) fn begin_round(&mut self, now: Instant, engine: &Engine) -> (usize, Choice) {
         let evicted_count = engine.evicted_count();
+        self.tried = (self.tried.0 + now.since(self.tried.1).min(STALLED_INTERVAL), now);
         if evicted_count != self.progress.1 {
-            self.progress = (now, evicted_count);
+            (self.progress, self.tried.0) = ((now, evicted_count), Duration::ZERO);
         }
         self.in_flight.retain(|group, it| now < it.deadline && engine.evicted_count_of(*group) == it.evicted_count);
         let in_flight: usize = self.in_flight.values().map(|it| it.bytes).sum();
-        let choice = match now.since(self.progress.0) {
-            waited if waited < patience(engine) => Choice::Coldest,
-            waited if waited < 3 * patience(engine) => Choice::Coolest,
+        let choice = match self.tried.0 {
+            tried if tried < patience(engine) => Choice::Coldest,
+            tried if tried < 3 * patience(engine) => Choice::Coolest,
             _ => Choice::Any,
         };
         (engine.eviction_demand().saturating_sub(in_flight), choice)
@@ -131,6 +135,17 @@ mod tests {
     use crate::base::ids::NodeId;
     use crate::config::Config;
     use crate::testing::cluster::Cluster;
+
+    #[test]
+    fn rounds_without_effect_become_less_selective_but_a_pause_does_not_count() {
+        let config = Config { log_bytes: 4 << 20, value_bytes_max: 4 << 10, ..Config::default() };
+        let mut cluster = Cluster::start(1, 1, 1, 1, config);
+        let engine = cluster.engine_mut(NodeId(1));
+        let mut shortage = Shortage::new(Instant(0), engine);
+        let mut choices = Vec::from_iter((500..900).map(|ms| shortage.begin_round(Instant(ms * 1_000_000), engine).1));
+        choices.dedup();
+        assert_eq!(choices, [Choice::Coldest, Choice::Coolest, Choice::Any]);
+    }
 
     #[test]
     fn writes_wait_for_victims_until_a_script_must_have_timed_out() {

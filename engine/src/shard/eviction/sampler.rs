@@ -86,7 +86,7 @@ impl Hinted {
 pub(super) enum Choice {
     /// The least used of the last lap.
     Coldest,
-    /// The least used of this round.
+    /// The less used half of this round.
     Coolest,
     Any,
 }
@@ -172,6 +172,9 @@ impl Sampler {
         if choice != Choice::Any {
             candidates.sort_by_key(|candidate| (candidate.count, core::cmp::Reverse(candidate.age)));
         }
+        if choice == Choice::Coolest {
+            candidates.truncate(found.div_ceil(2));
+        }
         let (mut missing, mut name_bytes, mut taken) = (bytes, 0, 0);
         for candidate in &candidates {
             if missing == 0 || name_bytes > NAME_BYTES_MAX {
@@ -237,5 +240,35 @@ impl Sampler {
             sum * CANDIDATES_PER_VICTIM >= total
         };
         self.histogram.iter().position(has_enough).unwrap_or(COUNT_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_last_resort_takes_the_most_used_key_of_a_round() {
+        let victims_of = |choice| {
+            let candidate = |(at, count)| Candidate {
+                group: GroupId(0),
+                seen: LogIndex(0),
+                name: at..at + 1,
+                count,
+                age: 0,
+                bytes: 1,
+            };
+            let candidates = [COUNT_MAX, 2, 1, 3].into_iter().enumerate().map(candidate).collect();
+            let sample = Sample { candidates, names: b"abcd".to_vec(), ..Sample::default() };
+            let mut sampler = Sampler { sample: Some(sample), ..Sampler::default() };
+            let round = sampler.choose((100, choice), |_| false);
+            round
+                .victims
+                .values()
+                .flat_map(|(victims, _)| &victims.keys)
+                .map(|key| char::from(key[0]))
+                .collect::<String>()
+        };
+        assert_eq!([Choice::Coldest, Choice::Coolest, Choice::Any].map(victims_of), ["c", "cb", "abcd"]);
     }
 }
