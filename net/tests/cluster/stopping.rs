@@ -38,8 +38,10 @@ pub(crate) fn terminate(cluster: &mut Cluster, nodes: &[u16]) {
     nodes.iter().for_each(|node| assert!(cluster.node_mut(*node).end().success()));
 }
 
+/// Starts nodes together, and waits until each listens or has exited.
 pub(crate) fn start(cluster: &mut Cluster, nodes: &[u16]) {
     nodes.iter().for_each(|node| cluster.node_mut(*node).start());
+    nodes.iter().for_each(|node| cluster.node_mut(*node).wait_for_listener());
 }
 
 pub(crate) fn incarnation(cluster: &Cluster, node: u16) -> u64 {
@@ -161,7 +163,7 @@ fn a_signal_ends_a_node_that_is_loading_and_leaves_its_data() {
     let aside = cluster.folder().join("aside");
     fs::rename(&log, &aside).unwrap();
     assert!(Command::new("mkfifo").arg(&log).status().unwrap().success());
-    start(&mut cluster, &[1]);
+    cluster.node_mut(1).start();
     wait_for_log(&cluster, 1, "loading the saved data");
     cluster.node(1).signal(Signal::SIGTERM);
     assert_eq!(cluster.node_mut(1).end().signal(), Some(Signal::SIGTERM as i32));

@@ -454,8 +454,9 @@ impl Cluster {
         address(self.ports(id)[3] + 1)
     }
 
+    /// Connects to a node, which may still be starting.
     pub(crate) fn connect(&self, id: u16) -> Resp {
-        Resp::connect(&self.resp(id))
+        until(&format!("node {id} listens"), || Resp::try_connect(&self.resp(id)))
     }
 
     /// As [`Cluster::connect`], with the password of the shape.
@@ -570,6 +571,12 @@ impl Daemon {
         }
         command.envs(self.environment.iter().cloned());
         self.child = Some(spawn_node(command, &self.config, arguments).expect("the binary was built for this test"));
+    }
+
+    /// Waits until it accepts RESP connections, or has exited.
+    pub(crate) fn wait_for_listener(&mut self) {
+        let (child, resp) = (self.child.as_mut().expect("it was started"), address(self.ports[0]));
+        until("it listens", || (Resp::try_connect(&resp).is_some() || child.try_status().is_some()).then_some(()));
     }
 
     /// Sends SIGKILL and waits for its exit.
