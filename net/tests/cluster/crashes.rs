@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::daemons::{Cluster, Shape, until};
+use crate::daemons::{Cluster, Shape, quorate, until};
 use crate::durability::kill_and_start;
 use crate::lean::Member;
 use crate::leases::granted;
@@ -186,6 +186,23 @@ fn a_restart_replaces_the_rings_and_a_clean_stop_leaves_none() {
     assert_eq!((entries(), cluster.node(1).rings()), (Vec::new(), None));
     start(&mut cluster, &[1]);
     assert_eq!(ask(&cluster, 1, "GET k"), Reply::bulk("kept"));
+}
+
+#[test]
+fn a_dead_node_needs_no_rings_once_they_are_flushed() {
+    let mut cluster = Cluster::start(&one());
+    let (dir, damaged, before) = (saved(&cluster, 1), cluster.folder().join("damaged"), incarnation(&cluster, 1));
+    let flush = |dirs: &[&Path]| quorate().arg("flush-rings").args(dirs).output().unwrap().status.code();
+    assert_eq!(flush(&[&dir]), Some(1), "it runs");
+    assert_eq!(ask(&cluster, 1, "SET k kept"), Reply::ok());
+    cluster.node_mut(1).kill();
+    let rings = cluster.node(1).rings().unwrap();
+    fs::create_dir(&damaged).and_then(|()| fs::write(damaged.join("manifest"), "x")).unwrap();
+    assert_eq!(flush(&[&damaged, &dir]), Some(1));
+    assert!(!rings.exists());
+    assert_eq!(flush(&[&dir]), Some(0));
+    start(&mut cluster, &[1]);
+    assert_eq!((ask(&cluster, 1, "GET k"), incarnation(&cluster, 1)), (Reply::bulk("kept"), before));
 }
 
 #[test]

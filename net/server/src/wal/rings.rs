@@ -268,7 +268,7 @@ fn sweep(parent: &Path, now: SystemTime, mut room_bytes: u64) {
     }
     orphans.sort();
     for (since, path) in orphans.into_iter().rev() {
-        let files = fs::read_dir(&path).into_iter().flatten().flatten();
+        let files = fs::read_dir(&path).into_iter().flatten().flatten().filter(|file| file.file_name() != OWNER);
         let bytes: u64 = files.filter_map(|file| file.metadata().ok()).map(|metadata| metadata.len()).sum();
         if bytes <= room_bytes && now.duration_since(since).unwrap_or_default() < ORPHAN_GRACE {
             room_bytes -= bytes;
@@ -397,8 +397,8 @@ mod tests {
             orphaned_at(&path, now - Duration::from_mins(minutes)).unwrap();
             path
         });
-        // Each takes two pages, and a little for its owner.
-        sweep(parent.path(), now, 6 * 4096);
+        // Each takes two pages.
+        sweep(parent.path(), now, 4 * 4096);
         assert_eq!(orphans.map(|path| path.exists()), [true, false, true]);
     }
 

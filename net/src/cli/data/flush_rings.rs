@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use anyhow::anyhow;
 use clap::Args;
 use quorate_server::wal::dir::WalDir;
 use quorate_server::wal::manifest;
@@ -16,8 +17,8 @@ pub(in crate::cli) struct Arguments {
 }
 
 pub(in crate::cli) fn run(Arguments { saved }: &Arguments) -> Result<Exit, Failure> {
-    for path in saved.iter().filter(|path| path.join(manifest::NAME).exists()) {
-        WalDir::free_rings(path).map_err(|error| Failure::new(Exit::Failed, error))?;
-    }
-    Ok(Exit::Done)
+    let logs = saved.iter().filter(|path| path.join(manifest::NAME).exists());
+    // One that fails must not cost the others their rings.
+    let errors: Vec<String> = logs.filter_map(|path| Some(WalDir::free_rings(path).err()?.to_string())).collect();
+    if errors.is_empty() { Ok(Exit::Done) } else { Err(Failure::new(Exit::Failed, anyhow!(errors.join("\n")))) }
 }

@@ -16,7 +16,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// Two steps take half of what one group may have uncommitted in a log of `log_bytes`.
+    /// A step is a quarter of what one group may have uncommitted in a log of `log_bytes`, and the request that passes that.
     pub(super) fn new(log_bytes: usize) -> Self {
         Self { step_bytes: log_bytes / UNCOMMITTED_SHARE / 4, bytes: 0, ends: [0; 2] }
     }
