@@ -22,8 +22,8 @@ second_tier() {
     build_examples
     # The excluded package has a `scenarios` too, which is in the first tier.
     cargo test --workspace --exclude quorate-engine-suite --no-fail-fast $targets | tee "$builds/second-tier.log" || status=1
-    # Unit tests that are slow without optimisation.
-    cargo test --workspace --no-fail-fast --test 'unit_*' -- --ignored --skip a_planted_bug || status=1
+    # Unit tests that are slow without optimisation. The engine's take minutes, and are left to `properties`.
+    cargo test --workspace --no-fail-fast --test unit_resp --test unit_server -- --ignored --skip a_planted_bug || status=1
     # The harness's unit tests. The other packages are selected only for their features, so that nothing is rebuilt.
     only_perf="$(script only-perf '[ "$CARGO_PKG_NAME" != quorate-perf ] || exec "$@"')"
     cargo test -p quorate-perf -p quorate -p quorate-net-suite --lib --config "target.$host.runner=['$only_perf']" || status=1

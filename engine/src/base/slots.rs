@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow; `.ci/run` runs it"]
+    #[ignore = "slow; `.ci/run properties` runs it"]
     fn fxp_4_regular_keys_spread_evenly_over_the_partitions() {
         let (map, padding) = (SlotMap::new(8).expect("in range"), "x".repeat(64));
         for (prefix, suffix) in [("", ""), ("acct:eu:west:", ""), ("", &*padding)] {

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow; `.ci/run` runs it"]
+    #[ignore = "slow; `.ci/run properties` runs it"]
     fn the_shortcut_gives_the_same_log_and_replies_as_an_encoded_request() {
         let (mut direct, mut encoded, mut random) = (leader(), leader(), fastrand::Rng::with_seed(1));
         let (mut shortcut_count, mut seen) = (0, BTreeSet::new());

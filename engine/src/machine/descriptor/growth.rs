@@ -74,7 +74,7 @@ mod tests {
 
     proptest! {
         #[test]
-        #[ignore = "slow; `.ci/run` runs it"]
+        #[ignore = "slow; `.ci/run properties` runs it"]
         fn no_command_takes_more_than_is_said(
             commands in proptest::collection::vec((0..OPS.len(), 0..4_usize, 0..8_usize, any::<i64>()), 1..60),
         ) {

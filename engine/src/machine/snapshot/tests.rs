@@ -160,7 +160,7 @@ fn encoded(command: &Command<'_>) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn hashes_streams_and_records_converge_under_random_writes() {
     let (tags, mut applied) = (tags(), 0);
     for seed in 0..100 {

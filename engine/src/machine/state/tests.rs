@@ -41,7 +41,7 @@ fn what_memory_has_changed_is_given_to_nobody() {
 
 /// What a replica lacks of a slot is sent at once, and so is a key: neither must become so long that no message takes it.
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn a_slot_takes_no_more_than_can_be_sent() {
     let mut state = empty();
     let mut index = 0;
@@ -271,7 +271,7 @@ fn write() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     /// Whatever is written while a snapshot is under way, whatever the sizes of its chunks: the copy ends up equal.
     #[test]
-    #[ignore = "slow; `.ci/run` runs it"]
+    #[ignore = "slow; `.ci/run properties` runs it"]
     fn a_snapshot_converges_while_writes_go_on(
         before in prop::collection::vec(any_write(), 0..60),
         during in prop::collection::vec(any_write(), 0..60),

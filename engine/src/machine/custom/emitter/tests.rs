@@ -172,7 +172,7 @@ fn pending_events_survive_a_snapshot_and_wait_for_an_entry_that_fits() {
 
 /// Only an add without the mark *unlimited* has that limit.
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn a_stream_at_the_size_limit_drops_its_oldest_events() {
     let mut state = replica::<0>(State::new);
     for id in 1..=1_300 {

@@ -560,7 +560,7 @@ fn a_large_hash_is_scrubbed_in_steps_while_it_is_written() {
 
 /// Random writes cross every change of layout, in both directions. A plain map says what must be there.
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 #[expect(clippy::too_many_lines, reason = "one arm for each kind of write")]
 fn every_layout_holds_what_a_plain_map_does() {
     use super::super::stored::{Stored, StoredValue};

@@ -661,7 +661,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow; `.ci/run` runs it"]
+    #[ignore = "slow; `.ci/run properties` runs it"]
     fn it_behaves_as_a_sorted_map_and_clones_stay_unchanged() {
         for seed in 0..6 {
             let (mut rng, mut tree, mut model) = (fastrand::Rng::with_seed(seed), Tree::new(None), Model::new());

@@ -33,7 +33,7 @@ fn size(offset: u64) -> usize {
 }
 
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn a_tail_that_is_torn_at_any_byte_is_dropped_and_the_log_goes_on() {
     let (whole, writer) = two_batches();
     let [start, end] = writer.end().batch.map(size);

@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow; `.ci/run` runs it"]
+    #[ignore = "slow; `.ci/run properties` runs it"]
     fn a_mixed_pipeline_of_different_slots_takes_two_round_trips() {
         let mut sim = quiet_cluster(&[]);
         // At first the read window of the connection is small. No leader has a read lease, and only a read makes it ask for one.

@@ -93,7 +93,7 @@ fn a_restarted_node_gets_leaders_and_nothing_is_copied() {
 }
 
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn joins_move_the_fewest_replicas_and_even_out_both_counts() {
     for seed in 0..500 {
         let mut rng = Rng::with_seed(seed);

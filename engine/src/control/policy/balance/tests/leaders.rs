@@ -49,7 +49,7 @@ fn nodes<const N: usize>(ids: [u16; N]) -> [Preference; N] {
 }
 
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn leaders_gather_at_their_clients_and_stay_until_the_cool_down_has_passed() {
     let mut cluster = Cluster::following(64, &[]);
     cluster.send([1, 30, 1]);
@@ -165,7 +165,7 @@ fn the_nodes_of_a_preferred_zone_share_the_leaders_until_clients_choose_one() {
 }
 
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn however_clients_move_a_leader_follows_once_per_cool_down_and_comes_to_rest() {
     for seed in 0..8 {
         let (mut cluster, mut rng) = (Cluster::following(4, &[]), Rng::with_seed(seed));

@@ -27,7 +27,7 @@ fn numbered(names: impl Iterator<Item = usize>) -> Paged {
 }
 
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn pages_hold_what_a_plain_map_does() {
     for seed in 0..20 {
         let (mut hash, mut model, mut random) = (Paged::default(), Model::new(), fastrand::Rng::with_seed(seed));

@@ -230,7 +230,7 @@ mod tests {
     use crate::control::state::{Command, Planned};
 
     #[test]
-    #[ignore = "slow; `.ci/run` runs it"]
+    #[ignore = "slow; `.ci/run properties` runs it"]
     fn a_read_stays_behind_the_writes_of_a_broken_connection() {
         let mut story = Story::at_follower();
         story.write(20, MS / 4);
@@ -243,19 +243,19 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow; `.ci/run` runs it"]
+    #[ignore = "slow; `.ci/run properties` runs it"]
     fn a_deposed_leader_resends_the_writes_that_only_it_has() {
         depose_own_node(Story::at_follower(), Story::write);
     }
 
     #[test]
-    #[ignore = "slow; `.ci/run` runs it"]
+    #[ignore = "slow; `.ci/run properties` runs it"]
     fn a_deposed_leader_resends_logged_reads_among_them() {
         depose_own_node(Story::in_busy_slot(), |story, count, ns| story.write_and_read(1, count, ns));
     }
 
     #[test]
-    #[ignore = "slow; `.ci/run` runs it"]
+    #[ignore = "slow; `.ci/run properties` runs it"]
     fn a_deposed_leader_answers_or_resends_attached_reads_with_their_entries() {
         depose_own_node(Story::in_busy_slot(), |story, count, ns| {
             // From the second millisecond on, the leader has its lease.

@@ -10,7 +10,7 @@ use crate::testing::sim::routing::Outcome;
 
 /// The read's entry is of another slot. If a takeover replaced it, the read would be resent after the script had its result.
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn a_script_without_effect_is_not_answered_before_an_attached_read() {
     let mut story = Story::in_busy_slot();
     story.node = story.leader;

@@ -86,7 +86,7 @@ impl Story {
 }
 
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn a_script_without_effect_has_a_receipt_if_a_write_follows_it() {
     let mut story = Story::at_follower();
     let key = story.key();
@@ -103,7 +103,7 @@ fn a_script_without_effect_has_a_receipt_if_a_write_follows_it() {
 }
 
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn a_read_that_is_sent_again_does_not_see_the_write_behind_it() {
     let mut story = Story::at_follower();
     let key = story.key();
@@ -115,7 +115,7 @@ fn a_read_that_is_sent_again_does_not_see_the_write_behind_it() {
 }
 
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn a_quorum_write_in_doubt_gets_its_reply() {
     let mut story = Story::at_follower();
     let key = story.key();
@@ -126,7 +126,7 @@ fn a_quorum_write_in_doubt_gets_its_reply() {
 }
 
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn a_lease_request_in_doubt_gets_its_grant() {
     for time in [0, LEASE_WAIT_NS] {
         let mut story = Story::at_follower();
@@ -139,7 +139,7 @@ fn a_lease_request_in_doubt_gets_its_grant() {
 }
 
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn a_write_in_doubt_that_waits_for_the_database_ends_unknown() {
     let mut story = Story::at_follower();
     let (key, group) = (story.key(), story.group);

@@ -123,7 +123,7 @@ impl Story {
 }
 
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn a_write_with_an_id_and_a_call_have_no_serial_at_their_leader() {
     let (mut story, follower, tag) = at_leader();
     let key = format!("{tag}n");
@@ -141,7 +141,7 @@ fn a_write_with_an_id_and_a_call_have_no_serial_at_their_leader() {
 }
 
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn a_deposed_leader_resends_calls_and_writes_with_ids_once_and_in_order() {
     let (mut story, follower, tag) = at_leader();
     for id in 0..20 {
@@ -160,7 +160,7 @@ fn a_deposed_leader_resends_calls_and_writes_with_ids_once_and_in_order() {
 
 /// The deletion follows a call that has its stream, so it is queued, and so is the second call. Only these two have a serial.
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn a_blocked_call_that_is_resent_stays_ahead_of_queued_writes() {
     let (mut story, follower, tag) = at_leader();
     let stream = format!("{tag}:events");
@@ -176,7 +176,7 @@ fn a_blocked_call_that_is_resent_stays_ahead_of_queued_writes() {
 }
 
 #[test]
-#[ignore = "slow; `.ci/run` runs it"]
+#[ignore = "slow; `.ci/run properties` runs it"]
 fn a_leader_replaces_the_version_and_marks_of_a_resent_call() {
     let (mut story, _, tag) = at_leader();
     let call = Call::new(tag.as_bytes(), Counter::NAME, b"order").encode();
