@@ -28,7 +28,7 @@ fn create(cluster: &Cluster, user: &str, rules: &str) {
 }
 
 fn log_in(cluster: &Cluster, node: u16, user: &str) -> Resp {
-    let mut resp = until("the node listens", || Resp::try_connect(&cluster.resp(node)));
+    let mut resp = cluster.connect(node);
     until("the node knows the user", || (resp.ask(&["AUTH", user, PASSWORD]) == Reply::ok()).then_some(()));
     resp
 }
@@ -335,7 +335,7 @@ fn users_reach_all_nodes_and_survive_a_restart() {
     (1..=4).for_each(|node| cluster.node(node).signal(Signal::SIGKILL));
     (1..=4).for_each(|node| _ = cluster.node_mut(node).end());
     cluster.node_mut(4).start_with(&[]);
-    let mut early = until("the node listens", || Resp::try_connect(&cluster.resp(4)));
+    let mut early = cluster.connect(4);
     assert!(early.ask(&["AUTH", "app", PASSWORD]).is_error("LOADING"));
     (1..=3).for_each(|node| cluster.node_mut(node).start_with(&[]));
     for node in 1..=4 {

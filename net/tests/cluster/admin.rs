@@ -121,7 +121,7 @@ fn wait_for_link(cluster: &Cluster, up: f64, summary: &str) {
 
 #[test]
 fn metrics_count_requests_and_a_failover() {
-    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers());
     (1..=3).for_each(|id| wait_until_ready(&cluster, id));
     let mut client = cluster.connect(1);
     (0..50).for_each(|number| assert_eq!(client.ask(&["SET", &format!("key:{number}"), "value"]), Reply::ok()));
@@ -218,7 +218,9 @@ fn assert_messages_arrive_once(cluster: &Cluster, (from, publish): (u16, &str), 
 fn an_unregistered_node_is_healthy_but_not_ready() {
     let cluster = Cluster::launch(&Shape::three(), &[true, false, false]);
     let address = cluster.admin(1);
-    let not_ready = until("the node listens", || try_get(&address, "/readyz").ok());
+    let not_ready = until("its CPU answers", || {
+        try_get(&address, "/readyz").ok().filter(|http| !http.body.contains("does not answer"))
+    });
     assert_eq!(not_ready.status, 503);
     assert!(not_ready.body.starts_with("the node has not joined the cluster yet: "), "{}", not_ready.body);
     let not_serving = get(&address, "/servingz");

@@ -26,7 +26,8 @@ fn a_link_that_drops_the_ports_of_cpus_is_cut_until_it_heals() {
 }
 
 fn block_and_heal(nft: &Path, rule: &str) {
-    let cluster = Cluster::start(&Shape::leader_and_followers());
+    // A write that enters the blocked link may time out, and is repeated.
+    let cluster = Cluster::start(&Shape::leader_and_followers().set_text("limits", "request_timeout", "5 s"));
     let shows = |text: &str| {
         let output = quorate().args(["status", "--connect", &cluster.resp(3)]).output().expect("it was built");
         String::from_utf8_lossy(&output.stdout).contains(text).then_some(())

@@ -70,7 +70,7 @@ fn line_breaks_and_binary_data_stay_inside_their_event() {
 
 #[test]
 fn a_reader_resumes_at_another_node_without_a_gap() {
-    let mut cluster = start(Shape::five().suspicion("1 s"));
+    let mut cluster = start(Shape::five());
     let (mut client, mut source) = (cluster.connect(2), Source::open(&cluster.http(1), "prefix=k&from=snapshot"));
     source.until_live();
     client.ask(&["SET", "k-seen", "1"]);

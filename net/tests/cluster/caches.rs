@@ -6,7 +6,8 @@ use quorate::client::blocking::{Client, RequestError};
 use quorate::client::{ClientOptions, CopyOptions};
 
 use super::coherence::{
-    assert_a_paused_reader_serves_nothing_stale, follower_reads, goals, read_until_local, with_long_lease,
+    assert_a_paused_reader_serves_nothing_stale, follower_reads, for_a_paused_reader, goals, read_until_local,
+    with_long_lease,
 };
 use super::daemons::{Cluster, Shape, until};
 use super::membership::verb;
@@ -50,7 +51,7 @@ fn a_cache_serves_no_stale_value_after_a_coherent_write() {
 
 #[test]
 fn a_paused_cache_delays_coherent_writes_by_a_lease_and_serves_no_stale_value() {
-    assert_a_paused_reader_serves_nothing_stale(&three_and_a_cache(with_long_lease(Shape::three())), CACHE);
+    assert_a_paused_reader_serves_nothing_stale(&three_and_a_cache(for_a_paused_reader(Shape::three())), CACHE);
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn library() -> Option<PathBuf> {
     found
 }
 
-/// Fakes a node's clock from its next start on. Returns the file that holds `spec`; rewriting it changes the clock.
+/// Fakes a node's clock from its next start on. Returns the file that holds `spec`; [`step`] changes it.
 fn fake_time(cluster: &mut Cluster, node: u16, library: &Path, spec: &str, is_wall_only: bool) -> PathBuf {
     let file = cluster.folder().join(format!("time-{node}"));
     fs::write(&file, spec).expect("a temporary file");
@@ -36,6 +36,12 @@ fn fake_time(cluster: &mut Cluster, node: u16, library: &Path, spec: &str, is_wa
     file
 }
 
+/// Replaces the file, so that a node never reads it while it is empty.
+fn step(file: &Path, error: &str) {
+    fs::write(file.with_extension("new"), error).expect("a temporary file");
+    fs::rename(file.with_extension("new"), file).expect("a temporary file");
+}
+
 /// Returns the seconds that a node's wall clock shows.
 fn wall_clock(cluster: &Cluster, node: u16) -> i64 {
     let Reply::Array(time) = cluster.connect(node).ask(&["TIME"]) else { panic!("TIME is a list") };
@@ -45,7 +51,7 @@ fn wall_clock(cluster: &Cluster, node: u16) -> i64 {
 #[test]
 fn a_wall_clock_that_jumps_by_an_hour_changes_nothing() {
     let Some(library) = library() else { return };
-    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers());
     cluster.node_mut(2).kill();
     let file = fake_time(&mut cluster, 2, &library, "+0", true);
     cluster.node_mut(2).start();
@@ -53,7 +59,7 @@ fn a_wall_clock_that_jumps_by_an_hour_changes_nothing() {
     let load = Load::start(cluster.client(2), 0);
     for (jump, sign) in [("+1h", 1), ("-1h", -1), ("+0", 0)] {
         load.advance(500);
-        fs::write(&file, jump).expect("a temporary file");
+        step(&file, jump);
         until("the jump is seen", || {
             let ahead = wall_clock(&cluster, 2) - wall_clock(&cluster, 1);
             ((ahead - sign * 3_600).abs() < 60).then_some(())

@@ -96,8 +96,13 @@ fn other_cpus_serve_published_values_and_none_is_stale() {
     }
 }
 
-/// Pauses `node` while it holds a read lease. The write succeeds within the request timeout, which is shorter than the
-/// suspicion timeout, so it waits for the lease and not for a failover.
+/// Lets a request time out before a paused node is suspected.
+pub(super) fn for_a_paused_reader(shape: Shape) -> Shape {
+    with_long_lease(shape).suspicion("10 s").set_text("limits", "request_timeout", "7 s")
+}
+
+/// Pauses `node` while it holds a read lease. In a cluster [`for_a_paused_reader`], the write can only succeed if it waits for the
+/// lease and not for a failover.
 pub(super) fn assert_a_paused_reader_serves_nothing_stale(cluster: &Cluster, node: u16) {
     let (mut writer, mut reader) = (cluster.connect(1), reader(cluster, node));
     assert_eq!(writer.ask(&["SET", MATCH, "0", "ACK", "coherent"]), Reply::ok());
@@ -113,7 +118,10 @@ pub(super) fn assert_a_paused_reader_serves_nothing_stale(cluster: &Cluster, nod
 
 #[test]
 fn a_paused_follower_delays_coherent_writes_by_a_lease_and_serves_no_stale_value() {
-    assert_a_paused_reader_serves_nothing_stale(&Cluster::start(&with_long_lease(Shape::leader_and_followers())), 3);
+    assert_a_paused_reader_serves_nothing_stale(
+        &Cluster::start(&for_a_paused_reader(Shape::leader_and_followers())),
+        3,
+    );
 }
 
 pub(super) fn leader_of(cluster: &Cluster, key: &str) -> u16 {

@@ -8,28 +8,29 @@ use super::daemons::{Cluster, Shape, until};
 use super::leases::text;
 use super::load::Load;
 use super::membership::verb;
-use super::operator::wait_for_reply;
-use super::resp::{Reply, Resp};
+use super::operator::{wait_for_log, wait_for_reply};
+use super::resp::Reply;
 
 /// Two of the three core nodes hold no data.
 #[test]
 fn requests_need_no_core_but_a_failover_does() {
     let five =
         Shape::leader_and_followers().cpus(&[1; 5]).io(&["auto"; 5]).set("cluster", "replicas", 3).core(&[3, 4, 5]);
-    let mut cluster = Cluster::start(&five.suspicion("1 s").set_text("limits", "request_timeout", "2 s"));
+    let mut cluster = Cluster::start(&five.suspicion("1 s"));
     let load = Load::start(cluster.client(2), 0);
     load.advance(1_000);
     cluster.node_mut(4).kill();
     // Two core nodes are a majority, so a restarted node is registered again.
     cluster.node_mut(3).kill();
-    cluster.node_mut(3).start();
+    // Only this node gets a request that must time out.
+    cluster.node_mut(3).start_with(&["--set", "limits.request_timeout=2 s"]);
     cluster.wait_for_member(1, 3);
     cluster.node_mut(5).kill();
     load.advance(2_000);
     let written = load.stop();
     assert_eq!(written.problems, [""; 0], "no request needs the core");
-    let mut resp = cluster.connect(2);
-    assert_eq!(resp.ask(&["GET", "load:1"]), cluster.connect(3).ask(&["GET", "load:1"]));
+    let mut resp = cluster.connect(3);
+    assert_eq!(cluster.connect(2).ask(&["GET", "load:1"]), resp.ask(&["GET", "load:1"]));
 
     let is_suspended = |cluster: &Cluster| core_verb(cluster, &["status"], 3).1.contains("failover is suspended");
     until("node 3 reports that failover is suspended", || is_suspended(&cluster).then_some(()));
@@ -40,7 +41,7 @@ fn requests_need_no_core_but_a_failover_does() {
     cluster.node_mut(5).start();
     until("the core has a majority", || (!is_suspended(&cluster)).then_some(()));
     until("another node leads", || (cluster.connect(2).ask(&["SET", "k", "v"]) == Reply::ok()).then_some(()));
-    written.assert_held(&cluster, 3);
+    written.assert_held(&cluster, 2);
     cluster.assert_equal(&[2, 3]);
 }
 
@@ -99,8 +100,7 @@ fn a_core_node_that_lost_its_disk_creates_no_cluster_and_does_not_vote() {
     cluster.node_mut(2).start_with(&[]);
     cluster.wait_for_member(1, 2);
     until("it has the data", || (cluster.connect(2).ask(&["CACHE.PEEK", "k"]) == Reply::bulk("1")).then_some(()));
-    let log = cluster.node(2).log();
-    assert!(log.contains("`quorate core replace 2 --connect HOST:PORT`"), "{log}");
+    wait_for_log(&cluster, 2, "`quorate core replace 2 --connect HOST:PORT`");
     // Only node 3 can vote now.
     cluster.node_mut(1).kill();
     let mut resp = cluster.connect(2);
@@ -114,7 +114,8 @@ fn a_core_node_that_lost_its_disk_creates_no_cluster_and_does_not_vote() {
 
 #[test]
 fn a_core_node_that_lost_its_disk_votes_again_once_replaced() {
-    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("1 s"));
+    // The new voters hold an election, whose rounds grow with the suspicion time.
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("4 s"));
     cluster.node_mut(2).kill();
     cluster.node(2).lose_disk();
     let refused = cluster.connect(1).ask(&["CORE", "REPLACE", "2"]);
@@ -140,7 +141,7 @@ fn a_core_node_that_lost_its_disk_votes_again_once_replaced() {
     cluster.node_mut(2).kill();
     cluster.node_mut(2).start_with(&[]);
     wait_for_all(&cluster);
-    assert!(core_info(&cluster, 2).contains("core_part:voting\r\ncore_era:2"));
+    until("it still votes", || core_info(&cluster, 2).contains("core_part:voting\r\ncore_era:2").then_some(()));
     written.assert_held(&cluster, 3);
     cluster.assert_equal(&[1, 2, 3]);
 }
@@ -167,7 +168,7 @@ fn states(status: &Reply) -> Vec<String> {
 #[test]
 fn every_node_reports_the_status_of_the_core() {
     let four = Shape::three().cpus(&[1; 4]).io(&["auto"; 4]).set("cluster", "replicas", 3).core(&[1, 2, 3]);
-    let mut cluster = Cluster::start(&four.suspicion("1 s").partitions(8));
+    let mut cluster = Cluster::start(&four.partitions(8));
     let mut voter = cluster.connect(1);
     voter.ask(&["HELLO", "3"]);
     let leader = until("a core node leads, and all nodes are up", || {
@@ -222,8 +223,8 @@ pub(super) fn core_verb(cluster: &Cluster, arguments: &[&str], node: u16) -> (i3
 
 #[test]
 fn a_majority_with_lost_disks_creates_no_new_core() {
-    let mut cluster = Cluster::start(&Shape::leader_and_followers());
-    assert_eq!(cluster.connect(1).ask(&["SET", "k", "1"]), Reply::ok());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().set_text("limits", "request_timeout", "2 s"));
+    wait_for_reply(&mut cluster.connect(1), "SET k 1", &Reply::ok());
     cluster.assert_equal(&[1, 2, 3]);
     for id in [2, 3] {
         cluster.node_mut(id).kill();
@@ -234,8 +235,7 @@ fn a_majority_with_lost_disks_creates_no_new_core() {
     (2..=3).for_each(|id| cluster.node_mut(id).start_with(&[]));
     assert_eq!(cluster.connect(1).ask(&["CACHE.PEEK", "k"]), Reply::bulk("1"));
     for id in [1, 2, 3] {
-        let mut resp = until("the node listens", || Resp::try_connect(&cluster.resp(id)));
-        let reply = resp.ask(&["SET", "k", "2"]);
+        let reply = cluster.connect(id).ask(&["SET", "k", "2"]);
         assert!(reply.is_error("NOQUORUM") || reply.is_error("UNAVAILABLE"), "at node {id}: {reply:?}");
     }
     until("node 1 logs the remedy", || {
@@ -245,15 +245,14 @@ fn a_majority_with_lost_disks_creates_no_new_core() {
 
 #[test]
 fn nodes_that_all_lost_their_disks_form_no_cluster_without_create() {
-    let mut cluster = Cluster::start(&Shape::three());
+    let mut cluster = Cluster::start(&Shape::three().set_text("limits", "request_timeout", "2 s"));
     for id in [1, 2, 3] {
         cluster.node_mut(id).kill();
         cluster.node(id).lose_disk();
         cluster.node_mut(id).start_with(&[]);
     }
     for id in [1, 2, 3] {
-        let mut resp = until("the node listens", || Resp::try_connect(&cluster.resp(id)));
-        let reply = resp.ask(&["SET", "k", "2"]);
+        let reply = cluster.connect(id).ask(&["SET", "k", "2"]);
         assert!(reply.is_error("UNAVAILABLE"), "at node {id}: {reply:?}");
     }
 }

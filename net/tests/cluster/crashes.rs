@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::daemons::{Cluster, Shape, quorate, until};
-use crate::durability::kill_and_start;
+use crate::durability::{kill_and_start, write_to_disk};
 use crate::lean::Member;
 use crate::leases::granted;
 use crate::load::Load;
@@ -143,26 +143,17 @@ fn accept_reported_loss(cluster: &Cluster, key: &str) {
     ask(cluster, 1, "DBSIZE");
 }
 
-/// Sets the key `k` at a single node, and waits until the value is in a file of its log.
-fn write_to_disk(cluster: &Cluster, value: &str) {
-    assert_eq!(ask(cluster, 1, &format!("SET k {value}")), Reply::ok());
-    until("it is in the log", || {
-        let mut files = fs::read_dir(saved(cluster, 1)).ok()?.flatten().filter_map(|file| fs::read(file.path()).ok());
-        files.find(|bytes| bytes.windows(value.len()).any(|found| found == value.as_bytes()))
-    });
-}
-
 /// The copy is from the same process, so its manifest names the current rings.
 #[test]
 fn an_older_copy_of_the_directory_does_not_pass_for_the_current_one() {
     let mut cluster = Cluster::start(&one().partitions(1));
     let (dir, copy, before) = (saved(&cluster, 1), cluster.folder().join("copy"), incarnation(&cluster, 1));
-    write_to_disk(&cluster, "in-the-copy");
+    write_to_disk(&cluster, 1, "in-the-copy");
     cluster.node(1).pause();
     copy_dir(&dir, &copy);
     cluster.node(1).resume();
     // The ring has two batches, with which it could complete a recent copy.
-    (0..4).for_each(|batch| write_to_disk(&cluster, &format!("later-batch-{batch}")));
+    (0..4).for_each(|batch| write_to_disk(&cluster, 1, &format!("later-batch-{batch}")));
     cluster.node_mut(1).kill();
     copy_dir(&copy, &dir);
     start(&mut cluster, &[1]);

@@ -91,6 +91,6 @@ fn scripts_and_large_values_survive_failovers_a_split_and_restarts() {
     retry_cli(&cluster, 1, "safe-to-stop 5");
     terminate(&mut cluster, &[1, 2, 3, 4, 5]);
     (1..=5).for_each(|node| cluster.node_mut(node).start());
-    writer.connection = until("node 5 listens", || Resp::try_connect(&cluster.resp(5)));
+    writer.connection = cluster.connect(5);
     writer.write_round();
 }

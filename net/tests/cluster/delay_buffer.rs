@@ -99,7 +99,7 @@ fn the_log_shows_events_and_their_releases() {
 
 #[test]
 fn the_native_client_reads_on_after_the_leader_is_killed() -> Result<(), RequestError> {
-    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers());
     let mut client = Client::connect(cluster.client(2)).expect("the node is up");
     let (mut options, timeout) = (StreamOptions::default(), Duration::from_secs(1));
     (options.sources, options.idle) = (Some(vec![b"a".into()]), Some(Duration::from_secs(600)));

@@ -153,9 +153,11 @@ fn count(client: &mut polling::Client, counts: &mut [i64; 12]) {
 #[test]
 fn a_client_leaves_a_leader_that_hangs_or_dies() {
     for is_killed in [false, true] {
-        // With this suspicion time, only a long lease keeps a leader on a busy machine from refusing requests.
+        // An exit is noticed at once. With the short suspicion time, only a long lease keeps a leader on a busy machine from
+        // refusing requests.
+        let suspicion = if is_killed { "10 s" } else { "1 s" };
         let mut cluster =
-            Cluster::start(&Shape::three().fixed_lease("500 ms").partitions(3).suspicion("500 ms").password("secret"));
+            Cluster::start(&Shape::three().fixed_lease("500 ms").partitions(3).suspicion(suspicion).password("secret"));
         let mut client = blocking::Client::connect(through(&cluster, cluster.native(1))).unwrap();
         write_until_direct(&mut client, 2);
         if is_killed {

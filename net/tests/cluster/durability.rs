@@ -22,6 +22,16 @@ pub(crate) fn kill_and_start(cluster: &mut Cluster, nodes: &[u16]) {
     start(cluster, nodes);
 }
 
+/// Sets the key `k` at a node, and waits until the value is in a file of its log.
+pub(crate) fn write_to_disk(cluster: &Cluster, node: u16, value: &str) {
+    assert_eq!(ask(cluster, node, &format!("SET k {value}")), Reply::ok());
+    until("it is in the log", || {
+        let mut files =
+            fs::read_dir(saved(cluster, node)).ok()?.flatten().filter_map(|file| fs::read(file.path()).ok());
+        files.find(|bytes| bytes.windows(value.len()).any(|found| found == value.as_bytes()))
+    });
+}
+
 /// Each round waits for the suspicion time.
 fn kill_all_under_load(rounds: u64, suspicion: &str) {
     let shape = Shape::three().core(&ALL).partitions(8).cpus(&[1, 2, 1]).suspicion(suspicion);
@@ -146,7 +156,9 @@ fn a_failed_write_ends_the_process_without_an_acknowledgement() {
 fn a_damaged_log_stops_the_start_and_a_copy_from_an_earlier_process_is_rejected() {
     let mut cluster = Cluster::start(&with("sync", Shape::three().core(&[1]).partitions(2)));
     let (dir, copy, before) = (saved(&cluster, 3), cluster.folder().join("copy"), incarnation(&cluster, 3));
-    ask(&cluster, 3, "SET k old");
+    // The other nodes are a quorum, so this one may lag. A start survives damage to the last batch.
+    write_to_disk(&cluster, 3, "earlier-batch");
+    write_to_disk(&cluster, 3, "later-batch");
     cluster.assert_equal(&ALL);
     cluster.node_mut(3).kill();
     copy_dir(&dir, &copy);
@@ -188,7 +200,9 @@ fn a_flipped_bit_in_the_last_batch_loses_no_write_that_another_disk_holds() {
     assert_eq!(ask(&cluster, 1, "SET trade bought-100"), Reply::ok());
     cluster.kill_together(&[1, 2]);
     edit_log(&cluster, 2, "bought-100", |bytes, value| bytes[value.start] ^= 1);
-    start(&mut cluster, &[2, 3]);
+    // The first read at this node times out.
+    cluster.node_mut(2).start_with(&["--set", "limits.request_timeout=5 s"]);
+    start(&mut cluster, &[3]);
     assert!(incarnation(&cluster, 2) > before);
     assert!(cluster.node(2).log().contains("the last batch of the write-ahead log is damaged"));
     assert!(matches!(cluster.connect(2).ask(&["GET", "trade"]), Reply::Error(_)));

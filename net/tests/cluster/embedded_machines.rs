@@ -267,7 +267,9 @@ fn no_input_runs_ahead_of_a_due_timer() {
 
 #[test]
 fn the_timers_that_hold_up_a_handle_and_many_traders_do_not_hold_up_other_clients_of_the_slot() {
-    let (cluster, nodes) = start_three_as(Shape::three().patient(), &tally::<1, 1>());
+    // Requests wait for the whole backlog.
+    let shape = Shape::three().set_text("limits", "request_timeout", "120 s");
+    let (cluster, nodes) = start_three_as(shape, &tally::<1, 1>());
     for (id, node) in (1..).zip(&nodes) {
         let (handle, key) = (node.handle(), format!("{{a}}{id}"));
         let (mut feed, mut traders) = (cluster.connect(id), Vec::from_iter((0..140).map(|_| cluster.connect(id))));

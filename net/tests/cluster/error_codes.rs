@@ -45,7 +45,7 @@ fn codes_that_cluster_clients_retry_are_sent_only_on_request() {
     let with_codes = alone.clone().set_text("clients", "error_codes", "redis");
     for (shape, start) in [(alone, "-UNAVAILABLE"), (with_codes, "-CLUSTERDOWN UNAVAILABLE")] {
         let cluster = Cluster::launch(&shape, &[true, false, false]);
-        assert_begins(&mut until("it listens", || Resp::try_connect(&cluster.resp(1))), &["SET", "k", "v"], start);
+        assert_begins(&mut cluster.connect(1), &["SET", "k", "v"], start);
     }
 }
 

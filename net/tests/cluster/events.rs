@@ -116,7 +116,7 @@ fn core_keys_are_versioned_watched_and_durable() {
     // The keys survive a crash of all nodes.
     cluster.kill_together(&[1, 2, 3]);
     (1..=3).for_each(|id| cluster.node_mut(id).start());
-    let mut one = until("node 1 listens", || Resp::try_connect(&cluster.resp(1)));
+    let mut one = cluster.connect(1);
     until("the core answers", || (one.ask(&["CORE.GET", "owner/7"]) == stored("b", 3)).then_some(()));
     assert!(one.ask(&["CORE.SET", "", "x"]).is_error("ERR"));
     assert!(one.ask(&["CORE.SET", "k", "x", "IF", "y"]).is_error("ERR"));

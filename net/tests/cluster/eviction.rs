@@ -55,7 +55,7 @@ fn one_cache() -> Shape {
 
 #[test]
 fn a_cache_makes_room_beside_a_lock_and_a_queue_through_a_failover_and_a_restart() {
-    let mut cluster = Cluster::start(&caching(Shape::leader_and_followers().suspicion("2 s")));
+    let mut cluster = Cluster::start(&caching(Shape::leader_and_followers()));
     let resp = &mut cluster.connect(2);
     assert_eq!(resp.ask(&["SET", "lock", "owner", "NX", "EX", "100000"]), Reply::ok());
     assert_eq!(resp.ask(&["RPUSH", "queue", "a", "b"]), Reply::Int(2));

@@ -1,17 +1,16 @@
 //! The wall time is the one that a majority of the nodes has.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::{fake_time, library};
+use super::{fake_time, library, step};
 use crate::admin::{scrape, wait_until_ready};
 use crate::daemons::{Cluster, Shape, until};
 use crate::database::Database;
 use crate::operator::{cli, retry_cli, wait_for_log};
 use crate::order_book::start_exchange;
 use crate::redis_tools::items;
-use crate::resp::{Reply, Resp};
+use crate::resp::Reply;
 use crate::sink::with_sink;
 use crate::stopping::{ask, ask_with, start, terminate};
 
@@ -31,12 +30,6 @@ fn start_faked(shape: &Shape, library: &Path, errors: [&str; 3]) -> (Cluster, [P
     start(&mut cluster, &ALL);
     ALL.into_iter().for_each(|node| wait_until_ready(&cluster, node));
     (cluster, files)
-}
-
-/// Replaces the file, so that a node never reads it while it is empty.
-fn step(file: &Path, error: &str) {
-    fs::write(file.with_extension("new"), error).expect("a temporary file");
-    fs::rename(file.with_extension("new"), file).expect("a temporary file");
 }
 
 fn wait_for_offset(cluster: &Cluster, node: u16, offset_s: f64) {
@@ -91,7 +84,7 @@ fn assert_locks_held(cluster: &Cluster, node: u16) {
 #[test]
 fn a_leader_with_a_wrong_clock_expires_no_order_and_is_reported() {
     let Some(library) = library() else { return };
-    let mut cluster = start_exchange(&Shape::leader_and_followers().suspicion("1 s"));
+    let mut cluster = start_exchange(&Shape::leader_and_followers());
     let call = |cluster: &Cluster, input| {
         let reply = ask_with(cluster, 3, &["MACHINE.CALL", "{A}", "book", input]).text();
         assert!((number_in(&reply, ' ', 1) / 1_000_000_000 - true_time_s()).abs() < SLACK_S, "{reply}");
@@ -221,7 +214,7 @@ fn a_write_that_arrives_before_the_cluster_time_stores_no_wrong_deadline() {
     cluster.node_mut(3).kill();
     [1, 2].into_iter().for_each(|node| cluster.node(node).pause());
     cluster.node_mut(3).start();
-    let mut client = until("node 3 listens", || Resp::try_connect(&cluster.resp(3)));
+    let mut client = cluster.connect(3);
     // This is answered once the node no longer holds requests for its start.
     client.ask_line("CLUSTER KEYSLOT k");
     let write = ["SET", "n:early", "v", "EX", "1800", "ACK", "SINK"];

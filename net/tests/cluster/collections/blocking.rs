@@ -135,7 +135,7 @@ fn consume(mut client: Resp, count: &AtomicUsize) -> Vec<usize> {
 
 #[test]
 fn every_element_is_delivered_once_across_a_leader_kill() {
-    let mut cluster = Cluster::start(&Shape::leader_and_followers().core(&ALL).suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().core(&ALL));
     let (count, is_over) = (&AtomicUsize::new(0), &AtomicBool::new(false));
     let leader = cluster.status(1).groups[0].leader;
     let [first, second] = [leader % 3 + 1, (leader + 1) % 3 + 1];

@@ -63,7 +63,8 @@ fn a_restarted_node_gets_every_type_by_snapshot_while_elements_move() {
     let client = &mut cluster.connect(1);
     write(client);
     // The log no longer reaches back to the collections.
-    run(client, &format!("{}DEL filler", format!("SET filler {}; ", "v".repeat(100_000)).repeat(120)));
+    run(client, &vec![format!("SET filler {}", "v".repeat(100_000)); 120].join("; "));
+    until("the log has room", || matches!(ask(client, "DEL filler"), Reply::Int(_)).then_some(()));
     cluster.node_mut(3).kill();
     cluster.node(3).lose_log();
     cluster.node_mut(3).start();

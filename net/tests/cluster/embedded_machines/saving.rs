@@ -53,7 +53,8 @@ impl<const IS_BROKEN: bool> Machine for Book<IS_BROKEN> {
 
 fn start_ready(cluster: &Cluster, ids: &[u16], machines: &Machines, birth: Birth) -> Vec<Node> {
     let nodes: Vec<Node> = ids.iter().map(|id| start(cluster, *id, machines.clone(), birth)).collect();
-    nodes.iter().for_each(|node| node.wait_until_ready(DEADLINE).expect("all nodes run"));
+    // A node may have to copy a very large snapshot first.
+    nodes.iter().for_each(|node| node.wait_until_ready(3 * DEADLINE).expect("all nodes run"));
     nodes
 }
 
