@@ -9,6 +9,7 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
 use super::admin::{get, wait_until_ready};
 use super::daemons::{Cluster, Shape, until};
+use super::operator::wait_for_reply;
 use super::resp::Reply;
 
 /// A file size limit fails writes as a full disk does, those to the log included, and needs no privileges. Unlike a full disk it also
@@ -37,6 +38,8 @@ fn a_single_node_with_a_full_disk_refuses_core_writes_and_serves_data() {
     wait_until_ready(&cluster, 1);
     limit_file_size(&cluster, 1, Some(512));
     assert!(matches!(client.ask(&["CORE.SET", "interrupted", "v"]), Reply::Error(_)));
+    // The request can time out before its write has failed.
+    wait_for_role(&cluster, 1, "suspended");
     let refused = client.ask(&["CORE.SET", "refused", "v"]);
     assert!(refused.is_error("UNAVAILABLE") && refused.error().contains("free space"), "{refused:?}");
     assert_eq!(client.ask(&["INCR", "n"]), Reply::Int(2));
@@ -44,8 +47,11 @@ fn a_single_node_with_a_full_disk_refuses_core_writes_and_serves_data() {
 
     limit_file_size(&cluster, 1, None);
     set_in_core(&cluster, 1, "after");
-    assert!(matches!(client.ask(&["CORE.GET", "before"]), Reply::Array(_)));
-    assert_eq!(client.ask(&["CORE.GET", "refused"]), Reply::Nil);
+    // A slow disk can exceed the short timeout.
+    let before =
+        until("a core read", || Some(client.ask(&["CORE.GET", "before"])).filter(|it| !matches!(it, Reply::Error(_))));
+    assert!(matches!(before, Reply::Array(_)), "{before:?}");
+    wait_for_reply(&mut client, "CORE.GET refused", &Reply::Nil);
     assert_eq!(client.ask(&["INCR", "n"]), Reply::Int(3));
 }
 

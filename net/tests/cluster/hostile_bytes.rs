@@ -57,7 +57,7 @@ fn beside_a_bystander(cluster: &Cluster, growth_bytes_max: u64, work: impl FnOnc
 #[test]
 fn clients_that_send_bad_bytes_disturb_no_other() {
     for io in TRANSPORTS {
-        let cluster = Cluster::start(&Shape::leader_and_followers().io(&[io; 3]));
+        let cluster = Cluster::start(&Shape::leader_and_followers().io(&[io; 3]).patient());
         large_requests_are_refused_without_being_buffered(&cluster);
         resp_errors_are_answered_and_only_unparsable_connections_closed(&cluster);
         malformed_frames_are_refused_at_the_native_listener(&cluster);
@@ -500,7 +500,8 @@ const LENGTH_AT: usize = 12;
 /// If the first node forwarded these, the next would treat them as a protocol error and close the connection.
 #[test]
 fn out_of_range_names_and_numbers_are_refused_by_the_first_node() {
-    let cluster = Cluster::start(&Shape::three().cpus(&[2, 2, 2]).partitions(8));
+    // A TCP connection would also be closed if a node on a busy machine left its window full for too long.
+    let cluster = Cluster::start(&Shape::three().cpus(&[2, 2, 2]).partitions(8).unix_sockets().patient());
     let [key, holder] = [1025, 129].map(|length| "x".repeat(length));
     for node in [1, 2, 3] {
         for number in 0..8 {

@@ -104,7 +104,8 @@ fn a_bare_node_and_two_that_join_survive_the_loss_of_the_first() {
 
 #[test]
 fn every_founder_can_leave_and_a_node_that_was_away_finds_the_new_core() {
-    let mut cluster = grown(&shape(5));
+    // Each change of the voters must succeed at once, although it makes their control threads wait for the disk.
+    let mut cluster = grown(&shape(5).suspicion("3 s"));
     [4, 5].into_iter().for_each(|node| join(&mut cluster, node));
     run(&cluster, 1, &["drain", "5", "--wait"]);
     cluster.node_mut(5).kill();

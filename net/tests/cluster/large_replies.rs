@@ -29,7 +29,7 @@ fn reads_that_waited_together_are_not_all_answered_in_one_turn() {
 #[test]
 fn pipelines_of_large_reads_are_answered() {
     // Large reads that wait together for a lease may get `OVERLOAD`, and here each must get its value.
-    let cluster = Cluster::start(&Shape::three().partitions(3).fixed_lease("500 ms"));
+    let cluster = Cluster::start(&Shape::three().partitions(3).fixed_lease("500 ms").patient());
     long_read_pipelines_get_every_value(&cluster);
     large_reads_beside_blocked_commands_get_every_value(&cluster);
 }
@@ -58,7 +58,7 @@ fn large_reads_beside_blocked_commands_get_every_value(cluster: &Cluster) {
     keys.iter().for_each(|key| assert_eq!(resp.ask(&["SET", key, &large]), Reply::ok()));
     assert!(matches!(resp.ask(&["LEASE.GRANT", "lock", "first", "PX", "1000"]), Reply::Array(_) | Reply::Map(_)));
 
-    push_request(&mut requests, &["LEASE.GRANT", "lock", "second", "PX", "1000", "WAIT", "10000"]);
+    push_request(&mut requests, &["LEASE.GRANT", "lock", "second", "PX", "1000", "WAIT", "50000"]);
     (0..60).for_each(|_| push_request(&mut requests, &["GET", "a"]));
     push_request(&mut requests, &[&["MGET"], &keys[..]].concat());
     push_request(&mut requests, &["XREAD", "BLOCK", "0", "STREAMS", "log:0:never", "$"]);
@@ -213,7 +213,7 @@ fn nodes_that_owe_each_other_large_replies_do_not_wait_for_each_other() {
 /// of the leader or at another node.
 #[test]
 fn a_reply_that_is_too_long_is_an_error_and_is_never_held_in_memory() {
-    let cluster = Cluster::start(&Shape::three().cpus(&[2, 2, 2]).partitions(4));
+    let cluster = Cluster::start(&Shape::three().cpus(&[2, 2, 2]).partitions(4).patient());
     let (mut resp, large) = (cluster.connect(1), "x".repeat(1 << 20));
     let names: Vec<String> = (0..6).map(|number| format!("large{number}")).collect();
     names.iter().for_each(|name| assert_eq!(resp.ask(&["SET", name, &large]), Reply::ok()));

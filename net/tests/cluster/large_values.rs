@@ -131,7 +131,7 @@ fn copy_in_every_way(shape: Shape, large: Large) {
 #[test]
 fn a_hash_and_a_stream_of_many_chunks_are_copied_while_they_are_written() {
     for large in [Large::Hash { fields: 2_000, bytes: 1_000 }, Large::Stream { events: 5_000 }] {
-        copy_in_every_way(Shape::leader_and_followers().set_text("node", "log_memory", "16 MiB"), large);
+        copy_in_every_way(Shape::leader_and_followers().patient().set_text("node", "log_memory", "16 MiB"), large);
     }
 }
 

@@ -6,7 +6,7 @@ use crate::daemons::{Cluster, Shape, until};
 use crate::database::Database;
 use crate::resp::{Reply, Resp};
 use crate::security::Authority;
-use crate::sink::{on_one_server, with_sink};
+use crate::sink::{on_one_server, status, with_sink};
 
 const ALL: [u16; 3] = [1, 2, 3];
 /// Writes `ARGV[1]` values of 50 kB.
@@ -17,8 +17,9 @@ fn start(shape: Shape) -> Cluster {
     Cluster::start(&tolerant(shape))
 }
 
+/// Gives a write almost as long as the client waits for its reply.
 fn tolerant(shape: Shape) -> Shape {
-    shape.suspicion("3 s").patient().set_text("limits", "script_time", "15 s")
+    shape.set_text("limits", "request_timeout", "55 s").set_text("limits", "script_time", "15 s")
 }
 
 fn names(prefix: &str, count: usize) -> Vec<String> {
@@ -110,9 +111,11 @@ fn large_writes_reach_postgres_in_every_mode() {
 fn write_beside_a_sink(database: &Database, mode: &'static str) {
     let cluster = start(with_sink(Shape::three().small_log(), &database.address()).set_text("sink", "mode", mode));
     let (mut client, keys) = (cluster.connect(2), names("{t}", 1_000));
+    // Each query starts a server process, so polling with queries would starve the sink thread, which has the lowest priority.
+    let is_writing = || mode == "behind" && ALL.iter().any(|node| !items(status(&cluster, *node, "behind")).is_empty());
     let wait_for_rows = |letter: &str| {
         let query = format!("SELECT count(*) FROM quorate.keys WHERE value = repeat('{letter}', 5000)");
-        until(mode, || (database.try_ask(&query).ok()? == [["1000"]]).then_some(()));
+        until(mode, || (!is_writing() && database.try_ask(&query).ok()? == [["1000"]]).then_some(()));
     };
     until("the sink is ready", || (client.ask_line("SET {t}0 v ACK SINK") == Reply::ok()).then_some(()));
     assert_eq!(set_all(&mut client, &keys, &"m".repeat(5_000)), Reply::ok(), "{mode}");

@@ -261,7 +261,7 @@ fn retry(resp: &mut Resp, id: &str, command: &[&str]) -> Reply {
 
 #[test]
 fn a_request_with_an_id_takes_effect_once_across_a_failover() {
-    let mut cluster = Cluster::start(&quick_failover());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers());
     let mut resp = cluster.connect(3);
     let session = text(&resp.ask(&["REQUEST.SESSION", "balance"]));
     for number in 1..=30 {
@@ -321,7 +321,7 @@ fn state(reply: &Reply) -> String {
 
 #[test]
 fn a_pending_trade_and_a_lease_survive_a_failover() {
-    let mut cluster = Cluster::start(&quick_failover());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers());
     let (desk, mut waiting) = (&mut cluster.connect(2), cluster.connect(3));
     let token = granted(&ask(desk, "LEASE.GRANT px A PX 600000"));
     let terms = "NEED 2 OF engine,clearing,settlement MUST clearing MATCH price,volume PX 600000";
@@ -367,7 +367,7 @@ fn a_lease_granted_to_a_disconnected_client_is_released(cluster: &Cluster) {
 
 #[test]
 fn a_lease_granted_to_a_client_of_a_lost_node_is_released() {
-    let mut cluster = Cluster::start(&quick_failover());
+    let mut cluster = Cluster::start(&Shape::leader_and_followers());
     let (mut a, mut b) = (cluster.connect(1), cluster.connect(3));
     let token = granted(&a.ask(&["LEASE.GRANT", "job", "A", "PX", "600000"]));
     // One client waits at the leader, and the other at a follower.

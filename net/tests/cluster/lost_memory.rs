@@ -58,7 +58,7 @@ fn after_a_restart_of_the_leader_and_a_follower_the_loss_must_be_accepted() {
     cluster.assert_equal(&[1, 2, 3]);
     restart(&mut cluster, &[1, 2]);
     for id in [1, 2, 3] {
-        let mut resp = until("the node listens", || Resp::try_connect(&cluster.resp(id)));
+        let mut resp = cluster.connect(id);
         for request in
             [&["GET", "k"][..], &["SET", "k", "new"], &["DBSIZE"], &["KEYS", "*"], &["DEL", "k"], &["EXISTS", "k"]]
         {
@@ -115,7 +115,7 @@ fn after_a_restart_of_all_nodes_no_empty_store_is_served() {
     let mut cluster = Cluster::start(&short_timeout());
     set(&mut cluster.connect(1), "v");
     restart(&mut cluster, &[1, 2, 3]);
-    let mut resp = until("node 1 listens again", || Resp::try_connect(&cluster.resp(1)));
+    let mut resp = cluster.connect(1);
     let reply = until("the error names the missing nodes", || {
         let reply = resp.ask(&["GET", "k"]);
         assert!(matches!(reply, Reply::Error(_)), "{reply:?} from an empty store");

@@ -16,13 +16,12 @@ fn with_both_followers_paused_appended_writes_are_unknown_and_later_ones_refused
     // The leader still has this lease when the followers are paused, so the first reads are served.
     let shape = Shape::leader_and_followers().fixed_lease("500 ms");
     let cluster = Cluster::start(&shape.set_text("limits", "request_timeout", "2 s"));
-    let mut resp = cluster.connect(1);
-    assert_eq!(resp.ask(&["SET", "k", "before"]), Reply::ok());
+    let [mut resp, mut early] = [1; 2].map(|node| cluster.connect(node));
+    wait_for_reply(&mut resp, "SET k before", &Reply::ok());
     let epoch = cluster.status(1).groups[0].epoch;
     (2..=3).for_each(|node| cluster.node(node).pause());
     // Their connections stay open, so these writes are appended but not confirmed.
-    let mut early = cluster.connect(1);
-    (0..3).for_each(|number| early.send(&["SET", "k", &format!("unknown {number}")]));
+    early.send_bytes(b"SET k unknown:0\r\nSET k unknown:1\r\nSET k unknown:2\r\n");
     until("the leader reports no quorum", || {
         let reply = resp.ask(&["GET", "k"]);
         assert!(reply == Reply::bulk("before") || reply.is_error("NOQUORUM"), "{reply:?}");
@@ -47,7 +46,7 @@ fn with_both_followers_paused_appended_writes_are_unknown_and_later_ones_refused
     let value = super::stopping::ask(&cluster, 1, "GET k");
     cluster.assert_equal(&[1, 2, 3]);
     assert_eq!(cluster.status(1).groups[0].epoch, epoch, "the leader was not at fault");
-    assert_eq!(value, Reply::bulk("unknown 2"), "it precedes the acknowledged write in the log");
+    assert_eq!(value, Reply::bulk("unknown:2"), "it precedes the acknowledged write in the log");
 }
 
 #[test]

@@ -7,6 +7,7 @@ use quorate::client::ClientOptions;
 use quorate::client::tokio::{Client, Start};
 
 use super::{Reader, run, show};
+use crate::admin::wait_until_ready;
 use crate::browsers::source::Source;
 use crate::daemons::{Cluster, Shape, until};
 use crate::relays::Network;
@@ -46,7 +47,7 @@ fn a_restarted_node_resets_no_reader_that_others_can_continue() {
     for _ in 0..2 {
         terminate(&mut cluster, &[3]);
         cluster.node_mut(3).start();
-        let [mut feed, mut streams] = [(); 2].map(|()| until("it listens", || Resp::try_connect(&cluster.resp(3))));
+        let [mut feed, mut streams] = [3; 2].map(|node| cluster.connect(node));
         let (mut reader, mut events) = (Reader::new(&cursor, &[]), Vec::new());
         std::thread::scope(|scope| {
             scope.spawn(|| {
@@ -71,7 +72,8 @@ fn a_restarted_node_resets_no_reader_that_others_can_continue() {
 async fn an_isolated_node_fails_its_readers_until_it_is_back() {
     let shape = Shape::three().partitions(3).suspicion("1 s").set_text("limits", "request_timeout", "1 s");
     let (cluster, network) = Network::launch(shape.set("http", "anonymous", true).set("http", "origins", "['*']"));
-    let [mut writer, mut client] = [1, 3].map(|node| until("it listens", || Resp::try_connect(&cluster.resp(node))));
+    (1..=3).for_each(|node| wait_until_ready(&cluster, node));
+    let [mut writer, mut client] = [1, 3].map(|node| cluster.connect(node));
     until("the feed is served", || matches!(client.ask(&["FEED.READ", "$"]), Reply::Array(_)).then_some(()));
     let mut reader = Reader::from_now(&mut client, &[]);
     let mut browser = Source::open(&cluster.http(3), "");

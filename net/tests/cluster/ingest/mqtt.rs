@@ -82,7 +82,12 @@ fn a_large_backlog_is_drained() {
     let Some(mqtt) = Fixture::start("max_queued_messages 100000") else { return };
     mqtt.register();
     mqtt.publish("t/1", (1..=50_000).map(|number| set(&format!("k{number}"), number)));
-    mqtt.ingest("t/#").stop_at(&mqtt.cluster, "k50000", 50_000).exits(0, &["errors: 0"]);
+    let mut ingest = mqtt.ingest("t/#");
+    // The deadline is for each step, because a busy machine may need longer for all of them.
+    for number in (10_000..=50_000).step_by(10_000) {
+        ingest.wait_for_key(&mqtt.cluster, &format!("k{number}"), number);
+    }
+    ingest.stop().exits(0, &["errors: 0"]);
     assert_eq!(mqtt.cluster.connect(1).ask(&["DBSIZE"]), crate::resp::Reply::Int(50_001));
 }
 

@@ -41,11 +41,8 @@ fn recorded_matches_reach_a_browser_while_a_leader_and_the_ingester_are_killed()
     let Some(nats) = Server::configured("nats-server", config) else { return };
     let site = TcpListener::bind("127.0.0.1:0").unwrap();
     let origin = format!("http://{}", site.local_addr().unwrap());
-    let mut cluster = Cluster::start(&Shape::five().suspicion("1 s").set("http", "anonymous", true).set(
-        "http",
-        "origins",
-        format!("['{origin}']"),
-    ));
+    let mut cluster =
+        Cluster::start(&Shape::five().set("http", "anonymous", true).set("http", "origins", format!("['{origin}']")));
     let feeds: Vec<String> = (1..=5).map(|id| format!("http://{}/feed", cluster.http(id))).collect();
     serve(site, PAGE.replace("{feeds}", &feeds.join(" ")));
     for (id, Match { sides: [home, away], .. }) in &matches {

@@ -88,7 +88,7 @@ fn contents(cluster: &Cluster, node: u16, board: &str) -> u64 {
 
 #[test]
 fn a_stream_outgrows_64_mib_and_large_keys_are_renamed_and_copied() {
-    let cluster = Cluster::start(&Shape::three().suspicion("3 s").standalone());
+    let cluster = Cluster::start(&Shape::three().patient().standalone());
     let (mut client, book) = (Resp::connect(&cluster.standalone(1)), "x".repeat(1 << 19));
     send(&mut client, 0..132, 1, |_| format!("XADD ticks * book {book}"));
     send(&mut client, 0..400, 4, add_members);
