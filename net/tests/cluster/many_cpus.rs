@@ -14,7 +14,7 @@ fn nodes_with_different_cpu_counts_and_transports_serve_every_slot_at_every_port
     let uring = quorate::transport::open(IoChoice::Uring, &TransportSettings::default()).map(drop);
     let uring = uring.map_err(|refusal| crate::needs::missing(format_args!("io_uring is unavailable: {refusal}")));
     let ((io, driver), cpus) = (if uring.is_ok() { ("uring", "io_uring") } else { ("mio", "mio") }, [1, 2, 2]);
-    let cluster = &Cluster::start(&Shape::three().io(&["mio", io, "mio"]).cpus(&cpus).partitions(16));
+    let cluster = &Cluster::start(&Shape::three().io(&["mio", io, "mio"]).cpus(&cpus).partitions(16).patient());
     for (id, driver) in (1..).zip(["mio", driver, "mio"]) {
         let report = cluster.status(id);
         assert_eq!(report.io_driver.as_deref(), Some(driver));

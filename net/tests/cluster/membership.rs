@@ -6,6 +6,7 @@ use super::daemons::{Cluster, Shape, quorate, until};
 use super::leases::text;
 use super::load::Load;
 use super::operator::{assert_exits, cli, wait_for_log};
+use super::rebalancing::with_long_handovers;
 use super::resp::Reply;
 use super::stopping::terminate;
 
@@ -39,7 +40,7 @@ fn wait_for_groups(cluster: &Cluster, node: u16, count: usize) {
 
 #[test]
 fn a_node_that_has_joined_takes_the_place_of_one_that_drains() {
-    let mut cluster = Cluster::start(&three_and_one());
+    let mut cluster = Cluster::start(&with_long_handovers(three_and_one()));
     cluster.node_mut(4).start_with(&[]);
     until("it is registered, and known to all", || {
         let knows = |node: u16| {

@@ -99,7 +99,7 @@ fn positions_rise_at_every_port(cluster: &Cluster) {
 
 #[test]
 fn the_epoch_grows_at_a_failover() {
-    let mut cluster = Cluster::start(&Shape::leader_and_followers().small_log().suspicion("2 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().small_log());
     let before = position_of(&mut connect_with_meta(&cluster.resp(2)), &["SET", "k", "v"]);
     cluster.node_mut(1).kill();
     let mut resp = connect_with_meta(&cluster.resp(2));
@@ -118,7 +118,6 @@ fn the_loss_generation_grows_when_a_loss_is_accepted() {
     cluster.assert_equal(&[1, 2, 3]);
     cluster.kill_together(&[1, 2]);
     start(&mut cluster, &[1, 2]);
-    until("node 2 listens", || Resp::try_connect(&cluster.resp(2)));
     accept_loss(&cluster);
     for id in 1..=3 {
         let mut resp = connect_with_meta(&cluster.resp(id));

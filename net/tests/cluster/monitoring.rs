@@ -66,7 +66,7 @@ fn a_stall_is_logged_and_listed_under_its_job_until_a_reset() {
 
 #[test]
 fn top_shows_the_nodes_and_a_failover() {
-    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("2 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers());
     let resp = &mut cluster.connect(2);
     resp.ask(&["SET", "k", "v"]);
     resp.ask(&["LEASE.GRANT", "k", "me", "EX", "1000"]);

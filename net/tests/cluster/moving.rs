@@ -4,7 +4,7 @@ use super::daemons::{Cluster, Shape, until};
 use super::identity::identity;
 use super::joining::grown;
 use super::operator::wait_for_reply;
-use super::resp::{Reply, Resp};
+use super::resp::Reply;
 use super::stopping::terminate;
 
 fn shape(count: u16) -> Shape {
@@ -21,14 +21,10 @@ fn start_at(cluster: &mut Cluster, node: u16, address: &str, seeds: &[String]) {
     cluster.node_mut(node).start_with(&["--peer-listen", address].into_iter().chain(join).collect::<Vec<_>>());
 }
 
-fn connect(cluster: &Cluster, node: u16) -> Resp {
-    until("it listens", || Resp::try_connect(&cluster.resp(node)))
-}
-
 /// Checks some of the keys of [`grown`], and writes, at each node.
 fn assert_serves(cluster: &Cluster) {
     for node in 1..=3 {
-        let mut client = connect(cluster, node);
+        let mut client = cluster.connect(node);
         for key in 0..20 {
             wait_for_reply(&mut client, &format!("GET {key}"), &Reply::bulk("kept"));
             wait_for_reply(&mut client, &format!("SET new{key} 1"), &Reply::ok());
@@ -47,7 +43,7 @@ fn nodes_that_have_all_moved_find_each_other_and_not_the_namesake_in_their_lists
     for (node, seeds) in [(2, &seeds[..]), (3, &seeds[..]), (1, &[][..])] {
         let address = moved(&cluster, node, 2);
         start_at(&mut cluster, node, &address, seeds);
-        connect(&cluster, node);
+        cluster.connect(node);
     }
     assert_serves(&cluster);
     assert_eq!([1, 2, 3].map(|node| identity(&cluster, node)), [own.as_str(); 3]);
@@ -74,7 +70,7 @@ fn voters_that_have_moved_meet_at_a_member_that_does_not_vote() {
     let mut cluster = grown(&shape(4));
     cluster.node_mut(4).start_with(&[]);
     let decides = |cluster: &Cluster| {
-        let mut client = connect(cluster, 4);
+        let mut client = cluster.connect(4);
         until("the core decides", || matches!(client.ask(&["CORE.SET", "k", "v"]), Reply::Int(_)).then_some(()));
     };
     decides(&cluster);

@@ -100,9 +100,11 @@ fn the_replication_checks_of_a_redisson_lock_pass() {
 
 #[test]
 fn a_node_that_has_missed_a_flush_brings_no_script_back() {
-    let (cluster, network) = Network::launch(Shape::three().suspicion("2 s"));
+    // The flush can wait for the isolated node until it times out.
+    let (cluster, network) =
+        Network::launch(Shape::three().suspicion("2 s").set_text("limits", "request_timeout", "5 s"));
     for node in 1..=3 {
-        let mut client = until("it listens", || Resp::try_connect(&cluster.resp(node)));
+        let mut client = cluster.connect(node);
         until("it serves", || (run(&mut client, "SET k 1") == "OK").then_some(()));
     }
     let old = run(&mut cluster.connect(3), "SCRIPT LOAD return(1)");

@@ -17,6 +17,7 @@ use std::process::{Command, Stdio};
 use nix::sys::signal::Signal;
 use quorate_engine::slots::{SlotMap, slot_of};
 
+use crate::admin::wait_until_ready;
 use crate::backup::text;
 use crate::daemons::{Cluster, Shape, quorate, until};
 use crate::leases::field;
@@ -41,6 +42,7 @@ pub(crate) fn start_exchange(shape: &Shape) -> Cluster {
         cluster.node_mut(node).binary = Some(program());
         cluster.node_mut(node).start();
     }
+    (2..=shape.founder_count()).for_each(|node| wait_until_ready(&cluster, node));
     // Each leader learns of the activation by itself. With up to four partitions, this key is in the group of `{ACME}`.
     until("the book is active", || {
         (!send(&cluster, 1, "MACHINE.CALL", "warm-up", "").is_error("NOMACHINE")).then_some(())
@@ -243,7 +245,9 @@ fn a_daemon_without_the_book_exits_with_the_reason_and_keeps_its_data() {
 
     cluster.node_mut(1).binary = Some(program());
     cluster.node_mut(1).start();
-    let filled = send(&cluster, 1, "MACHINE.CALL", "{ACME}", "SELL 2 99 3");
+    let filled = until("the book is active", || {
+        Some(send(&cluster, 1, "MACHINE.CALL", "{ACME}", "SELL 2 99 3")).filter(|it| !it.is_error("NOMACHINE"))
+    });
     assert!(crate::leases::text(&filled).ends_with(" ACCEPTED 1:100:3"));
 }
 

@@ -7,6 +7,7 @@ use nix::sys::signal::Signal;
 use crate::admin::{get, wait_until_ready};
 use crate::daemons::{Cluster, Shape, until};
 use crate::operator::wait_for_log;
+use crate::rebalancing::with_long_handovers;
 use crate::resp::{Closed, Reply, Resp};
 use crate::stopping::terminate;
 
@@ -57,7 +58,7 @@ fn port_of(address: &str) -> i64 {
 
 #[test]
 fn cluster_clients_are_redirected_and_plain_ones_are_served_until_a_second_signal() {
-    let mut cluster = Cluster::start(&patient());
+    let mut cluster = Cluster::start(&with_long_handovers(patient()));
     let (mut routed, mut blocked, mut plain) =
         (cluster_client(&cluster, 1), cluster_client(&cluster, 1), cluster.connect(1));
     blocked.send(&["BLPOP", "jobs", "0"]);
@@ -146,7 +147,9 @@ fn a_pipeline_is_answered_in_full_or_not_executed() {
 #[test]
 fn a_single_node_has_no_grace_period_but_finishes_transactions_and_blocking_commands() {
     without_stall(|| {
-        let mut cluster = Cluster::start(&Shape::one().set_text("node", "stop_grace", "3600 s"));
+        // The exit can take a request timeout, because of the blocked pops.
+        let shape = Shape::one().set_text("limits", "request_timeout", "5 s");
+        let mut cluster = Cluster::start(&shape.set_text("node", "stop_grace", "3600 s"));
         let (mut idle, mut open, mut blocked) = (cluster_client(&cluster, 1), cluster.connect(1), cluster.connect(1));
         assert_eq!(open.ask(&["MULTI"]), Reply::ok());
         assert_eq!(open.ask(&["INCR", "n"]), Reply::Word("QUEUED".into()));

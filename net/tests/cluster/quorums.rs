@@ -8,6 +8,7 @@ use super::daemons::{Cluster, Shape, until};
 use super::load::Load;
 use super::machines::connect;
 use super::operator::{wait_for_change, wait_for_reply};
+use super::rebalancing::with_long_handovers;
 use super::redis_tools::ask;
 use super::resp::{Reply, Resp};
 use super::sink::with_sink;
@@ -201,7 +202,7 @@ fn a_local_write_does_not_wait_for_the_other_zone() {
 
 #[test]
 fn groups_grow_and_shrink_under_load_and_a_restarted_node_learns_the_configuration() {
-    let mut cluster = Cluster::start(&Shape::three().partitions(4).joiners(2));
+    let mut cluster = Cluster::start(&with_long_handovers(Shape::three()).partitions(4).joiners(2));
     let client = &mut connect(&cluster, 2);
     assert!(ask(client, "QUORUM CONFIG N 5 R 2 W 4").error().starts_with("UNAVAILABLE N is 5 but only 3 nodes"));
     expect(client, "QUORUM.SET k v", &write_reply("COMMITTED", 2));

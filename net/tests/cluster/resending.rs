@@ -35,8 +35,7 @@ fn check_batch(client: &mut Resp, batch: i64) {
 
 #[test]
 fn pipelined_writes_at_a_survivor_run_once_and_in_order_when_their_leader_is_killed() {
-    let shape =
-        Shape::leader_and_followers().cpus(&[1, 2, 1]).suspicion("2 s").set_text("limits", "request_timeout", "60 s");
+    let shape = Shape::leader_and_followers().cpus(&[1, 2, 1]).set_text("limits", "request_timeout", "60 s");
     let mut cluster = Cluster::start(&shape);
     let mut client = cluster.connect(2);
     until("the cluster serves scripts", || {

@@ -1,5 +1,6 @@
 //! A majority of core nodes has lost its disks, and the core is restored from a surviving store.
 
+use super::admin::wait_until_ready;
 use super::consistent_core::core_info;
 use super::daemons::{Cluster, Shape, until};
 use super::operator::{assert_exits, cli, retry_cli, wait_for_change, wait_for_log, wait_for_reply};
@@ -15,7 +16,7 @@ fn five() -> Shape {
         .io(&["auto"; 5])
         .set("cluster", "replicas", 5)
         .core(&[1, 2, 3]);
-    five.suspicion("1 s").set_text("limits", "request_timeout", "1 s")
+    five.suspicion("1 s")
 }
 
 /// Waits until a node has been registered `count` times, over all its starts.
@@ -43,8 +44,7 @@ fn lose(cluster: &mut Cluster, nodes: &[u16]) {
 fn wait_for_restoration(cluster: &Cluster) {
     for node in [1, 2, 3] {
         until("it votes in the restored core", || {
-            let listens = super::resp::Resp::try_connect(&cluster.resp(node)).is_some();
-            (listens && core_info(cluster, node).contains("core_part:voting\r\ncore_era:1048577")).then_some(())
+            core_info(cluster, node).contains("core_part:voting\r\ncore_era:1048577").then_some(())
         });
     }
 }
@@ -52,7 +52,11 @@ fn wait_for_restoration(cluster: &Cluster) {
 /// The restored core keeps the surviving state, and reuses no number.
 #[test]
 fn a_core_without_a_majority_is_restored_from_the_surviving_node() {
-    let mut cluster = Cluster::start(&five());
+    let mut cluster = Cluster::launch(&five(), &[false; 5]);
+    // Node 4 gets the requests that must time out.
+    cluster.node_mut(4).environment.push(("QUORATE_LIMITS__REQUEST_TIMEOUT", "1 s".to_owned()));
+    (1..=5).for_each(|node| cluster.node_mut(node).start());
+    (1..=5).for_each(|node| wait_until_ready(&cluster, node));
     assert_eq!(cluster.connect(1).ask(&["SET", "k", "1"]), Reply::ok());
     wait_for_value(&cluster, &[4, 5], "1");
     assert_eq!(cluster.connect(1).ask(&["CORE.SET", "owner", "a"]), Reply::Int(1));
@@ -80,7 +84,7 @@ fn a_core_without_a_majority_is_restored_from_the_surviving_node() {
         ["UNAVAILABLE", "NOQUORUM"].into_iter().any(|code| refused.is_error(code)).then_some(())
     });
 
-    let (code, output) = cli(&cluster, 4, "core accept-loss --all");
+    let (code, output) = cli(&cluster, 5, "core accept-loss --all");
     assert!(code == 0 && output.contains("its loss generation is now 1000000000000"), "{code}: {output}");
     // Nodes 4 and 5 still held the value.
     [4, 1].into_iter().for_each(|node| wait_for_reply(&mut cluster.connect(node), "GET k", &Reply::bulk("1")));

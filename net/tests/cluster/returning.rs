@@ -12,7 +12,7 @@ use crate::daemons::{Cluster, Shape, until};
 use crate::leases::{field, granted};
 use crate::membership::verb;
 use crate::operator::retry_cli;
-use crate::resp::{Reply, Resp};
+use crate::resp::Reply;
 use crate::stopping::{ask, incarnation, start, terminate};
 
 const ALL: [u16; 3] = [1, 2, 3];
@@ -143,7 +143,6 @@ fn a_node_that_is_stopped_before_it_has_registered_keeps_its_saved_data() {
     let before = incarnation(&cluster, 1);
     terminate(&mut cluster, &ALL);
     start(&mut cluster, &[1]);
-    until("it listens", || Resp::try_connect(&cluster.resp(1)));
     let (code, output) = verb(&cluster, &["stop"], 1);
     assert_eq!(code, 0, "{output}");
     terminate(&mut cluster, &[1]);
@@ -158,7 +157,7 @@ fn a_node_that_is_starting_gives_no_permanent_error() {
     ask(&cluster, 1, "ACL SETUSER u on");
     terminate(&mut cluster, &ALL);
     start(&mut cluster, &[1]);
-    let mut resp = until("it listens", || Resp::try_connect(&cluster.resp(1)));
+    let mut resp = cluster.connect(1);
     let mut send = |line: &str| resp.ask(&line.split(' ').collect::<Vec<_>>());
     let lines = [
         "XREAD STREAMS log:2 0",

@@ -9,7 +9,7 @@ use super::transactions::{run, show};
 
 #[test]
 fn a_retry_gets_the_first_reply_at_any_node_and_after_a_failover() {
-    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("2 s"));
+    let mut cluster = Cluster::start(&Shape::leader_and_followers());
     let writes = [
         "REQUEST.RUN n ID order-1 DO INCRBY n 5",
         "REQUEST.RUN f ID order-1 DO INCRBYFLOAT f 1.5",
@@ -35,7 +35,7 @@ fn a_retry_gets_the_first_reply_at_any_node_and_after_a_failover() {
 
 #[test]
 fn the_retry_of_a_script_needs_no_cached_source() {
-    let cluster = Cluster::start(&Shape::three().set_text("limits", "script_time", "500 ms"));
+    let cluster = Cluster::start(&Shape::three());
     let (script, client) = ("return(redis.call('INCR',KEYS[1]))", &mut cluster.connect(1));
     let sha = show(&ask(client, &format!("SCRIPT LOAD {script}")));
     let [by_sha, by_source] = [format!("EVALSHA {sha} 1 n"), format!("EVAL {script} 1 n")];
@@ -65,7 +65,7 @@ fn the_retry_of_a_script_needs_no_cached_source() {
 
 #[test]
 fn the_stored_reply_of_a_script_is_not_for_a_user_who_may_read_less() {
-    let cluster = Cluster::start(&Shape::one().set_text("limits", "script_time", "500 ms"));
+    let cluster = Cluster::start(&Shape::one());
     let mut admin = cluster.connect(1);
     let [mut ann, mut bob, mut eve] =
         [("ann", "~{t}*"), ("bob", "~{t}open"), ("eve", "~* -get")].map(|(name, rules)| {

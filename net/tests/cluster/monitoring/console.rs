@@ -68,7 +68,8 @@ fn a_node_outside_the_core_shows_the_whole_cluster_and_no_keys() {
 
 #[test]
 fn a_node_that_is_left_alone_does_not_show_a_healthy_cluster() {
-    let mut cluster = Cluster::start(&Shape::three().partitions(3));
+    // The write at the end waits for the timeout.
+    let mut cluster = Cluster::start(&Shape::three().partitions(3).set_text("limits", "request_timeout", "2 s"));
     wait_for(&cluster, 3, "a healthy cluster", |seen| count_in(seen, "groups", "serving") == 3);
     cluster.kill_together(&[1, 2]);
     let seen =
@@ -106,8 +107,7 @@ fn the_page_and_its_files_are_served_under_a_strict_policy() {
 
 #[test]
 fn the_page_shows_a_failover_and_then_the_loss_of_its_own_node() {
-    let mut cluster =
-        Cluster::start(&Shape::three().partitions(3).suspicion("2 s").set_text("node", "stall_after", "1 us"));
+    let mut cluster = Cluster::start(&Shape::three().partitions(3).set_text("node", "stall_after", "1 us"));
     let Some(mut browser) = Browser::open(&format!("http://{}/", cluster.admin(2))) else { return };
     until("a healthy cluster", || (browser.texts("#health") == ["Healthy"]).then_some(()));
     assert_eq!((browser.texts("#nodes tr").len(), browser.texts("#map .cell").len()), (3, 3));

@@ -156,7 +156,7 @@ fn only_its_owner_trades_for_an_account() {
 #[test]
 fn the_end_of_a_session_cancels_its_orders_even_after_a_failover() {
     const GRANT: &str = "LEASE.GRANT {ACME}:session:7 gateway PX 120000 SESSION";
-    let mut cluster = start_exchange(&Shape::leader_and_followers().core(&ALL).suspicion("1 s").patient());
+    let mut cluster = start_exchange(&Shape::leader_and_followers().core(&ALL).patient());
     ask(&cluster, 2, "DBSIZE");
     let client = &mut cluster.connect(2);
     assert_reply(client, "WATCH 7", "REJECTED lease");

@@ -66,7 +66,7 @@ fn segment(cluster: &Cluster) -> PathBuf {
 
 #[test]
 fn the_archive_survives_kills_of_the_archiver_and_the_leader_and_replays_to_the_same_state() {
-    let mut cluster = start_exchange(&Shape::three().core(&ALL).partitions(4).suspicion("1 s"));
+    let mut cluster = start_exchange(&Shape::three().core(&ALL).partitions(4));
     let leader = leader_of(&cluster, group_of_book(4));
     let (other, addresses) = (leader % 3 + 1, ALL.map(|node| cluster.native(node)));
     let run = |cluster: &Cluster, line: &str, code, part: &str| {
@@ -204,7 +204,7 @@ fn a_trimmed_stream_and_a_damaged_or_foreign_segment_are_refused() {
 
 #[test]
 fn a_book_in_parts_survives_a_rejoin_and_a_stop_and_is_dumped_and_loaded() {
-    let mut cluster = start_exchange(&Shape::three().in_memory().core(&ALL).suspicion("1 s"));
+    let mut cluster = start_exchange(&Shape::three().in_memory().core(&ALL));
     rest(&cluster, 3_000);
     let before = depth(&cluster, 1);
     cluster.node_mut(3).kill();

@@ -74,7 +74,6 @@ fn only_an_operator_replaces_a_cluster_and_a_loss_needs_none(database: &Database
     new.kill_together(&[1]);
     new.node(1).lose_log();
     start(&mut new, &[1]);
-    until("it listens", || new.try_status(1));
     accept_loss(&new);
     wait_for_reply(&mut new.connect(1), "GET n:1", &Reply::bulk("2"));
     assert_eq!(ask(&mut new.connect(1), "SET n:1 3 ACK SINK"), Reply::ok());
@@ -209,7 +208,6 @@ fn a_new_pattern_keeps_its_keys_on_the_database_of_another_cluster(database: &Da
     cluster.kill_together(&[1]);
     cluster.node(1).lose_log();
     start(&mut cluster, &[1]);
-    until("it listens", || cluster.try_status(1));
     accept_loss(&cluster);
     retry_cli(&cluster, 1, "sink load");
     assert_eq!(ask(&mut cluster.connect(1), "SET {a}n early"), Reply::ok());

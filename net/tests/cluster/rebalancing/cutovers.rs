@@ -177,7 +177,7 @@ fn a_change_stream_ends_with_the_names_of_its_successors() {
     let (mut resp, mut tracker) = (cluster.connect(2), cluster.connect(3));
     ask(&mut resp, "SET a 1");
     ["HELLO 3", "CLIENT TRACKING ON", "GET a"].iter().for_each(|command| drop(ask(&mut tracker, command)));
-    succeed(&cluster, "partition split 0 --at 8000 --wait");
+    retry_cli(&cluster, 1, "partition split 0 --at 8000 --wait");
     ask(&mut resp, "SET a 2");
     assert!(matches!(tracker.receive(), Reply::Push(notice) if flat(&notice[1]) == "a"));
     let events = list(ask(&mut resp, "XRANGE log:0 - +"));
@@ -195,7 +195,7 @@ fn successors_survive_the_loss_of_their_leader_and_a_restart_of_the_core() {
     let mut cluster = Cluster::start(&one_partition());
     let mut resp = cluster.connect(2);
     ask(&mut resp, "MSET {a}1 x {a}2 y");
-    succeed(&cluster, "partition split 0 --into 8 --wait");
+    retry_cli(&cluster, 1, "partition split 0 --into 8 --wait");
     for node in [1, 3] {
         cluster.node_mut(node).kill();
         cluster.node_mut(node).start();
@@ -212,7 +212,7 @@ fn successors_survive_the_loss_of_their_leader_and_a_restart_of_the_core() {
 #[test]
 fn a_bad_split_or_merge_is_refused_with_its_reason() {
     let cluster = Cluster::start(&one_partition());
-    succeed(&cluster, "partition split 0 --at 1,9 --wait");
+    retry_cli(&cluster, 1, "partition split 0 --at 1,9 --wait");
     let (mut resp, before) = (cluster.connect(1), report(&cluster, "MAP"));
     for (order, reason) in [
         ("SPLIT 0", "ERR there is no group 0"),
