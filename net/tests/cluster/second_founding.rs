@@ -130,6 +130,8 @@ fn a_wiped_first_node_stops_even_if_it_has_restarted_before_a_member_reaches_it(
 fn a_recreated_core_of_three_and_a_former_member_ignore_each_other() {
     // With one partition, node 4 is given no replica.
     let mut cluster = Cluster::start(&Shape::three().partitions(1).small_log().core(&[1, 2, 3]).joiners(1));
+    // A request to it may wait for the whole timeout.
+    cluster.node_mut(4).environment.push(("QUORATE_LIMITS__REQUEST_TIMEOUT", "3 s".to_owned()));
     start(&mut cluster, &[4]);
     incarnation(&cluster, 4);
     cluster.kill_together(&[1, 2, 3]);

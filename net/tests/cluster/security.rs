@@ -167,7 +167,7 @@ fn every_port_serves_over_tls() {
     let request = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     let (metrics, _) = authority.exchange(&cluster.admin(1), None, request);
     assert!(metrics.contains("\nquorate_tls_certificate_expiry_timestamp_seconds "), "{metrics}");
-    assert_eq!(verb(&cluster, &["status", "--tls-ca", &ca], 2).0, 0);
+    until("the cluster is healthy", || (verb(&cluster, &["status", "--tls-ca", &ca], 2).0 == 0).then_some(()));
 
     let port = cluster.resp(2).rsplit(':').next().unwrap().to_owned();
     let Some(mut cli) = program("redis-cli") else { return };
@@ -296,7 +296,9 @@ fn sighup_loads_a_renewed_certificate_and_keeps_the_old_one_on_an_error() {
 /// Restarts each node with the optional and then with the required settings, and then node 3 with each of `refused`.
 fn switch_over(cluster: &mut Cluster, settings: impl Fn(u16, bool) -> Variables, refused: Vec<(Variables, &str)>) {
     let keys: Vec<String> = (0..100).map(|number| format!("key{number}")).collect();
-    cluster.connect(1).pipeline(keys.iter().map(|key| vec!["SET", key, key]));
+    let mut writer = cluster.connect(1);
+    keys.iter().for_each(|key| wait_for_reply(&mut writer, &format!("SET {key} {key}"), &Reply::ok()));
+    drop(writer);
     for (is_required, id) in [false, true].into_iter().flat_map(|is_required| [2, 3, 1].map(|id| (is_required, id))) {
         retry_cli(cluster, id, &format!("safe-to-stop {id}"));
         terminate(cluster, &[id]);
@@ -304,8 +306,8 @@ fn switch_over(cluster: &mut Cluster, settings: impl Fn(u16, bool) -> Variables,
         cluster.node_mut(id).start();
         wait_until_ready(cluster, id);
     }
-    let values = cluster.connect(3).pipeline(keys.iter().map(|key| vec!["GET", key]));
-    assert!(values.into_iter().eq(keys.iter().map(Reply::bulk)));
+    let mut reader = cluster.connect(3);
+    keys.iter().for_each(|key| wait_for_reply(&mut reader, &format!("GET {key}"), &Reply::bulk(key)));
 
     retry_cli(cluster, 1, "safe-to-stop 3");
     for (variables, why) in refused {
@@ -315,7 +317,9 @@ fn switch_over(cluster: &mut Cluster, settings: impl Fn(u16, bool) -> Variables,
         let read = Resp::try_connect(&cluster.resp(3)).map(|mut resp| resp.ask(&["GET", "k"]));
         assert!(!matches!(read, Some(Reply::Bulk(_))), "{why}");
     }
-    assert!(scrape(&cluster.admin(1))["quorate_handshake_failures_total{port=\"peer\"}"] > 0.0);
+    until("node 1 has counted a refusal", || {
+        (*scrape(&cluster.admin(1)).get("quorate_handshake_failures_total{port=\"peer\"}")? > 0.0).then_some(())
+    });
     restart(cluster, 3, settings(3, true));
     wait_until_ready(cluster, 3);
     let load = Load::start(cluster.client(3), 0);

@@ -48,7 +48,7 @@ fn a_killed_node_is_a_closed_connection_and_returns_with_or_without_shared_memor
 
 #[test]
 fn a_client_finds_each_leader_and_another_node_after_a_crash() {
-    let mut cluster = Cluster::start(&shared(Shape::five().core(&[1, 2, 3]).suspicion("1 s")));
+    let mut cluster = Cluster::start(&shared(Shape::five().core(&[1, 2, 3])));
     let before = [1, 2, 3, 4, 5].map(|node| mappings(&cluster, node));
     let addresses = [5, 1].map(|node| cluster.shared_memory(node)).to_vec();
     let mut client = Client::connect(ClientOptions { addresses, ..cluster.client(5) }).unwrap();

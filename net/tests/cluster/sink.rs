@@ -46,6 +46,11 @@ fn alone(address: &str) -> Shape {
     with_sink(Shape::one().partitions(1), address)
 }
 
+/// As [`alone`], with a short timeout. It writes no log, because a leader resigns if a flush outlasts the timeout.
+fn impatient(database: &Database) -> Shape {
+    alone(&database.address()).in_memory().set_text("limits", "request_timeout", "1 s")
+}
+
 /// Writes `count` keys, each with its name as its value.
 fn fill(client: &mut Resp, count: usize) {
     let keys: Vec<String> = (0..count).map(|number| format!("key:{number}")).collect();
@@ -261,7 +266,7 @@ fn prefix_leases_on_sync_keys_are_refused_in_any_envelope() {
 #[test]
 fn a_read_only_full_altered_or_slow_database_is_reported_and_catches_up() {
     let Some(database) = Database::start() else { return };
-    let cluster = Cluster::start(&alone(&database.address()).set_text("limits", "request_timeout", "1 s"));
+    let cluster = Cluster::start(&impatient(&database));
     let mut client = cluster.connect(1);
     set(&mut client, "match:1", "0");
     assert_same(&cluster, &database);
@@ -318,7 +323,7 @@ fn edited_rows_reach_no_reader_and_are_overwritten_on_request(database: &Databas
 #[test]
 fn a_database_outage_delays_only_writes_that_wait_for_it() {
     let Some(mut database) = Database::start() else { return };
-    let cluster = Cluster::start(&alone(&database.address()).set_text("limits", "request_timeout", "1 s"));
+    let cluster = Cluster::start(&impatient(&database));
     database.crash();
     let mut client = cluster.connect(1);
     set(&mut client, "match:1", "0");
@@ -388,12 +393,17 @@ fn take_over_under_load(count: u64) {
         };
         write(&mut client, 0);
         cluster.node(leader).pause();
-        until("another node leads", || (cluster.status(other).groups[0].leader != leader).then_some(()));
+        let next =
+            until("another node leads", || cluster.try_status(other)?.groups.pop().filter(|it| it.leader != leader));
         wait_for_reply(&mut client, "SET match:0 0", &Reply::ok());
         write(&mut client, 500);
         cluster.node(leader).resume();
         write(&mut client, 1000);
-        until("it follows again", || cluster.try_status(leader)?.groups[0].state.eq("following").then_some(()));
+        // It may already lead again, in a later epoch.
+        until("it takes part again", || {
+            let group = cluster.try_status(leader)?.groups.pop()?;
+            (group.state == "following" || group.state == "serving" && group.epoch > next.epoch).then_some(())
+        });
     }
     assert_same(&cluster, &database);
     for node in [1, 2, 3] {

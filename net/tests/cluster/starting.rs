@@ -141,7 +141,7 @@ fn an_invalid_configuration_is_refused_with_its_line_and_remedy() {
 #[test]
 fn a_new_cluster_waits_for_all_its_nodes_and_explains_why() {
     let mut cluster = Cluster::launch(&Shape::three(), &[true, false, false]);
-    let mut resp = until("node 1 listens", || Resp::try_connect(&cluster.resp(1)));
+    let mut resp = cluster.connect(1);
     wait_for_log(&cluster, 1, "waiting for the consistent core");
     let advice = "a majority of nodes [1, 2, 3], or every node if the cluster is new; see `quorate status";
     wait_for_log(&cluster, 1, advice);
@@ -171,8 +171,9 @@ fn a_new_cluster_waits_for_all_its_nodes_and_explains_why() {
 fn a_request_before_the_groups_are_formed_gets_no_advice_to_accept_a_loss() {
     // A node with a log joins only once the groups are formed.
     for (mode, cause) in [("async", "node 1 has not joined the cluster"), ("memory", "group 0 has not been formed")] {
-        let cluster = Cluster::launch(&Shape::three().core(&[1]).durability(mode), &[true, false, false]);
-        let mut resp = until("node 1 listens", || Resp::try_connect(&cluster.resp(1)));
+        let shape = Shape::three().core(&[1]).durability(mode).set_text("limits", "request_timeout", "3 s");
+        let cluster = Cluster::launch(&shape, &[true, false, false]);
+        let mut resp = cluster.connect(1);
         until("node 1 is registered", || cluster.node(1).log().contains("registered with the").then_some(()));
         let has_cause = |reply: &Reply| reply.error().starts_with(&format!("UNAVAILABLE {cause}"));
         // The key is in group 0.

@@ -122,7 +122,9 @@ fn every_kind_of_state_survives_however_the_nodes_are_stopped() {
 #[test]
 fn no_acknowledged_write_is_lost_when_all_nodes_stop_under_load() {
     for mode in MODES {
-        let mut cluster = Cluster::start(&Shape::three().durability(mode).core(&[1]).partitions(8));
+        // A stop waits for the whole timeout if a write in flight has lost its quorum.
+        let shape = Shape::three().durability(mode).set_text("limits", "request_timeout", "5 s");
+        let mut cluster = Cluster::start(&shape.core(&[1]).partitions(8));
         for _ in 0..2 {
             let load = Load::start(cluster.client(2), 100);
             load.advance(500);

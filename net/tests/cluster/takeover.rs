@@ -78,6 +78,11 @@ fn a_killed_process_is_detected_before_the_suspicion_timeout() {
     for (round, killed) in (1..).zip([1, 2, 3, 1]) {
         (1..=3).for_each(|node| wait_until_ready(&cluster, node));
         // Only an established connection can close, and a node that has just started may still be dialling.
+        for node in 1..=3 {
+            until("all are connected", || {
+                cluster.try_status(node)?.nodes.iter().all(|it| it.state == "up").then_some(())
+            });
+        }
         thread::sleep(Duration::from_millis(500));
         let killed_at = Instant::now();
         cluster.node_mut(killed).kill();
@@ -113,7 +118,7 @@ fn a_paused_leader_is_replaced_and_follows_when_it_resumes() {
     assert_eq!(reader.receive(), Reply::Nil);
     assert_eq!(writer.receive(), Reply::ok());
     let is_counted = |(name, count): (&String, &f64)| name.starts_with("quorate_resent_writes_total") && *count > 0.0;
-    assert!(scrape(&cluster.admin(2)).iter().any(is_counted));
+    until("the resent write is counted", || scrape(&cluster.admin(2)).iter().any(is_counted).then_some(()));
     let mut resp = cluster.connect(3);
     assert_eq!(resp.ask(&["SET", "k", "meanwhile"]), Reply::ok());
     cluster.node(1).resume();

@@ -57,7 +57,7 @@ async fn typed_commands_large_values_and_dropped_futures(cluster: &Cluster) {
 
 #[tokio::test]
 async fn every_increment_counts_once_and_the_feed_continues_when_a_node_is_killed() {
-    let mut cluster = Cluster::start(&Shape::five().core(&[1, 2, 3]).suspicion("1 s"));
+    let mut cluster = Cluster::start(&Shape::five().core(&[1, 2, 3]));
     let client = connect(&cluster, &[4, 5, 1]).await;
     let mut feed = client.feed(Start::Now, b"count:").await.unwrap();
     let mut tasks = tokio::task::JoinSet::new();

@@ -153,7 +153,7 @@ fn a_sync_database_gets_or_refuses_a_transaction() {
 
 #[test]
 fn keys_that_expire_together_are_all_gone_at_once() {
-    let cluster = Cluster::start(&Shape::three().suspicion("5s"));
+    let cluster = Cluster::start(&Shape::three());
     let client = &mut cluster.connect(2);
     let sets: String = (0..5_000).map(|number| format!("SET {{t}}{number} 5 PX 1; ")).collect();
     assert!(run(client, &format!("MULTI; {sets}EXEC")).ends_with("OK]"));

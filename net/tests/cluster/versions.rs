@@ -123,8 +123,9 @@ fn a_write_waits_for_a_second_copy_until_the_links_of_its_node_are_down() {
 
 #[test]
 fn an_isolated_leader_keeps_accepting_writes_through_a_failover() {
-    let shape = Shape::leader_and_followers().small_log().suspicion("1 s").set_text("limits", "request_timeout", "1 s");
-    let (cluster, network) = Network::launch(shape);
+    // There is no log, because a leader resigns if a flush outlasts the timeout.
+    let shape = Shape::leader_and_followers().in_memory().small_log().suspicion("1 s");
+    let (cluster, network) = Network::launch(shape.set_text("limits", "request_timeout", "1 s"));
     let mut clients = [1, 2, 3].map(|node| connect(&cluster, node));
     network.isolate(&[1]);
     until("the majority takes over", || (ask(&mut clients[1], "SET plain 1") == "\"OK\"").then_some(()));
@@ -165,7 +166,7 @@ fn a_node_without_a_replica_forwards() {
     // With one partition, node 4 is given no replica.
     let mut cluster = Cluster::start(&Shape::three().partitions(1).small_log().joiners(1));
     cluster.node_mut(4).start();
-    let mut client = until("the new node listens", || Resp::try_connect(&cluster.resp(4)));
+    let mut client = cluster.connect(4);
     until("it reaches a replica", || (ask(&mut client, "VV SYNC") == "\"OK\"").then_some(()));
     // Until the node is connected to the leader, it forwards to any replica.
     until("it reaches the leader", || (ask(&mut client, "SET k v") == "\"OK\"").then_some(()));
@@ -235,9 +236,9 @@ fn the_native_client_resolves_a_conflict_and_metrics_count_it() -> Result<(), Re
     assert_eq!((merged.siblings(), merged.conflicts()), (&[b"tea+milk".to_vec()][..], 1));
     two.vv_del(b"cart", Some(merged.context()), Acknowledge::Commit)?;
     assert_eq!(two.vv_get(b"cart")?.value(), None);
-    let metrics = super::admin::get(&cluster.admin(2), "/metrics").body;
+    let metrics = || super::admin::get(&cluster.admin(2), "/metrics").body;
     for line in ["quorate_vv_writes_total 3.0", "quorate_vv_conflicts_total 1.0", "quorate_vv_pending_bytes 0.0"] {
-        assert!(metrics.lines().any(|known| known == line), "{line}:\n{metrics}");
+        until(line, || metrics().lines().any(|known| known == line).then_some(()));
     }
     Ok(())
 }

@@ -34,7 +34,7 @@ fn postgres_gets_each_transition_once() {
 }
 
 fn the_leader_dies_with_a_backlog(database: &Database) {
-    let mut cluster = Cluster::start(&three(database).suspicion("1 s"));
+    let mut cluster = Cluster::start(&three(database));
     let leader = cluster.status(1).groups[0].leader;
     let mut client = connect(&cluster, leader % 3 + 1);
     assert_eq!(client.ask(&["SET", "k", "v", "ACK", "SINK"]), Reply::ok());

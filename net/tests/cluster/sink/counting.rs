@@ -1,7 +1,6 @@
 //! Every write is stored exactly once, whichever side stops or crashes with a backlog.
 
 use super::*;
-use crate::stopping::ask;
 
 const ROUND_LEN: usize = 5000;
 /// A trigger notes every insert and update, so a write that is stored twice shows.
@@ -10,6 +9,11 @@ const TABLES: &str = "CREATE TABLE mirrored (id integer PRIMARY KEY, v integer);
     CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO seen VALUES (new.v); RETURN NULL; END';
     CREATE TRIGGER note AFTER INSERT OR UPDATE ON mirrored FOR EACH ROW EXECUTE FUNCTION note();
     CREATE TRIGGER note AFTER INSERT OR UPDATE ON cached FOR EACH ROW EXECUTE FUNCTION note()";
+
+/// Storing the writes of a round can take longer than a request may wait.
+fn wait_for_backlog(cluster: &Cluster) {
+    wait_for_reply(&mut cluster.connect(1), "SET ready 1 ACK SINK", &Reply::ok());
+}
 
 #[test]
 fn thirty_thousand_writes_are_stored_once_through_restarts_of_either_side() {
@@ -29,7 +33,7 @@ fn thirty_thousand_writes_are_stored_once_through_restarts_of_either_side() {
         (Some(kill), Some(Database::crash)),
     ];
     for (round, (end_node, end_database)) in faults.into_iter().enumerate() {
-        assert_eq!(ask(&cluster, 1, "SET ready 1 ACK SINK"), Reply::ok());
+        wait_for_backlog(&cluster);
         let numbers = round * ROUND_LEN..(round + 1) * ROUND_LEN;
         let writes: Vec<_> = numbers.map(|number| (format!("{}:{number}", number % 2), number.to_string())).collect();
         let replies = cluster.connect(1).pipeline(writes.iter().map(|(key, value)| vec!["SET", key, value]));
@@ -45,7 +49,7 @@ fn thirty_thousand_writes_are_stored_once_through_restarts_of_either_side() {
             start(&mut cluster, &[1]);
         }
     }
-    assert_eq!(ask(&cluster, 1, "SET ready 1 ACK SINK"), Reply::ok());
+    wait_for_backlog(&cluster);
     let stored = "SELECT count(*), count(DISTINCT v) FROM seen;
         SELECT count(*), max(id) FROM (TABLE mirrored UNION ALL TABLE cached) AS t WHERE id = v";
     assert_eq!(database.ask(stored), [["30000", "30000"], ["30000", "29999"]]);

@@ -95,7 +95,7 @@ fn after_a_loss_a_leader_with_an_empty_file_waits_for_the_files_of_the_others() 
 fn a_cluster_in_use_serves_through_failovers_and_restarts_without_its_database() {
     let Some(mut database) = Database::start() else { return };
     let shape = three(&database).set("balance", "auto", false).set("sink", "read_through", "['n:*']");
-    let mut cluster = Cluster::start(&shape.suspicion("1 s"));
+    let mut cluster = Cluster::start(&shape);
     assert_eq!(ask(&cluster, 2, "SET balance 100 ACK SINK"), Reply::ok());
     database.crash();
     crate::operator::retry_cli(&cluster, 1, "partition split 0 --wait");

@@ -101,7 +101,7 @@ fn a_load_that_does_not_fit_fails_and_leaves_the_database_alone() {
 #[test]
 fn a_stopping_node_waits_for_a_database_that_is_slower_than_a_request() {
     let Some(database) = Database::start() else { return };
-    let mut cluster = Cluster::start(&alone(&database.address()).set_text("limits", "request_timeout", "1 s"));
+    let mut cluster = Cluster::start(&impatient(&database));
     assert_loads(&cluster, 0);
     database.ask("ALTER TABLE quorate.keys ADD CHECK (pg_sleep(4)::text = '')");
     set(&mut cluster.connect(1), "last", "1");

@@ -73,10 +73,10 @@ fn a_locked_row_is_shown_and_stored_after_a_failover(database: &Database) {
     let shape = three(database).set("sink", "tables", MAPS).set_text("limits", "request_timeout", "5 s");
     let mut cluster = Cluster::start(&shape);
     let client = &mut cluster.connect(1);
-    assert_eq!(store(client, "{t}a:1", "old"), Reply::ok());
+    wait_for_reply(client, "SET {t}a:1 old ACK SINK", &Reply::ok());
     database.ask(LOCK_ROWS);
     assert_ne!(store(client, "{t}a:1", "new"), Reply::ok());
-    assert_eq!(store(client, "{t}a:2", "other"), Reply::ok());
+    wait_for_reply(client, "SET {t}a:2 other ACK SINK", &Reply::ok());
     until("status shows it", || verb(&cluster, &["status"], 1).1.contains("set aside: 1").then_some(()));
     let overview = || get(&cluster.admin(1), "/console/overview.json").body;
     until("the console shows it", || overview().contains("set aside: 1").then_some(()));
