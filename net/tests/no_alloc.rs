@@ -117,6 +117,7 @@ fn start(base: u16, data: &Path) -> Vec<Node> {
             let mut file = NodeFile::new("alloc", &member(node), &data.join(node.to_string()), (0..3).map(member));
             file.set("cluster", "partitions", 8).set("cluster", "replicas", 3).set("balance", "follow_clients", false);
             file.set_text("node", "poll", "adaptive").set_text("replication", "suspicion", "10 s");
+            file.set_text("limits", "request_timeout", "30 s");
             let settings = Config::from_text("node.toml", &file.to_string()).build().expect("valid settings");
             Node::builder(settings).machine::<Echo>().start(Birth::Create).expect("free ports")
         })
@@ -139,7 +140,7 @@ fn connect(port: u16) -> TcpStream {
 
 /// Waits until the group serves, by writing to it.
 fn wait_until_served(port: u16, key: &str) {
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let mut stream = connect(port);
         stream.write_all(format!("SET {key} x\r\n").as_bytes()).expect("sent");

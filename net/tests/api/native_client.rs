@@ -314,6 +314,13 @@ fn answer_one(listener: TcpListener) {
     peer.done(&request, 1, |answer| answer.ok());
 }
 
+/// Starts to listen at a reserved port, and answers the first request. Until then it cannot win the race against a slow
+/// handshake with another node.
+fn answer_one_at(port: &Ports) -> JoinHandle<()> {
+    let listener = TcpListener::bind(port.address()).expect("a reserved port");
+    thread::spawn(move || answer_one(listener))
+}
+
 #[test]
 fn the_next_address_is_tried_when_one_does_not_answer() {
     let closed = Ports::reserve(1).unwrap();
@@ -328,16 +335,17 @@ fn the_next_address_is_tried_when_one_does_not_answer() {
 #[test]
 fn a_stopping_node_is_left_for_the_next_one_whether_or_not_it_closes() {
     for closes in [true, false] {
-        let (options, first) = node(move |listener| {
+        let (mut options, first) = node(move |listener| {
             let mut peer = accept(&listener).welcome();
             let request = peer.request().unwrap();
             peer.refuse(&request, Certainty::Never, RefusalCode::Stopping, [0, 0]);
             let reject = Reject { code: RejectCode::Stopping, theirs: 0, ours: 0, text: "the node is going down" };
             if closes { peer.send(|out| reject.encode(out)) } else { assert!(peer.request().is_none()) }
         });
-        let (others, second) = node(answer_one);
-        let addresses = [options.addresses.clone(), others.addresses].concat();
-        let mut client = Client::connect(ClientOptions { addresses, ..options }).unwrap();
+        let port = Ports::reserve(1).unwrap();
+        options.addresses.push(port.address().to_string());
+        let mut client = Client::connect(options).unwrap();
+        let second = answer_one_at(&port);
         client.submit(&set(b"k")).unwrap();
         assert!(matches!(&finish(&mut client, 1)[..], [(_, Ended::Done(..))]));
         assert!(
@@ -453,10 +461,12 @@ fn a_client_does_not_stay_with_a_node_that_hangs() {
             }
             while peer.request().is_some() {}
         });
-        let (other, well) = node(answer_one);
-        options.addresses.extend(other.addresses);
+        let port = Ports::reserve(1).unwrap();
+        options.addresses.push(port.address().to_string());
+        let well = (!greets).then(|| answer_one_at(&port));
         (options.connect_timeout, options.request_timeout) = (Duration::from_millis(1000), Duration::from_millis(1250));
         let mut client = Client::connect(options).expect("one of them answers");
+        let well = well.unwrap_or_else(|| answer_one_at(&port));
         let mut ended = Vec::new();
         while !matches!(ended.last(), Some((_, Ended::Done(..)))) {
             client.submit(&set(b"k")).unwrap();

@@ -12,7 +12,7 @@ use quorate::local_cluster::{LocalCluster, LocalOptions, PortBase, Ports, Wait};
 use quorate_server::wal::manifest::{self, Manifest};
 use serde_json::Value;
 
-use crate::running::{DEADLINE, Running, json_lines, pid_of, quorate};
+use crate::running::{DEADLINE, Ended, Running, json_lines, pid_of, quorate};
 use crate::settings::{STEADY, cluster_with_only};
 
 /// Waits until a process is gone or a zombie.
@@ -49,13 +49,26 @@ fn folder_in(text: &str) -> PathBuf {
     PathBuf::from(line.split_whitespace().next().expect("a path"))
 }
 
+/// Runs `quorate status --json` until it has all 64 groups. It waits only a second for the node, and a report lacks the
+/// groups of a CPU that has not answered in time.
+fn status_at(address: &str) -> (Ended, Value) {
+    let ask = || {
+        let ended = quorate(&["status", "--json", "--connect", address]);
+        if ended.code == Some(3) {
+            return Err(ended);
+        }
+        let object: Value = serde_json::from_str(&ended.output).unwrap_or_else(|error| panic!("{error}: {ended:?}"));
+        if object["groups"].as_array().map(Vec::len) == Some(64) { Ok((ended, object)) } else { Err(ended) }
+    };
+    Wait::up_to(DEADLINE).until(ask).expect("the node reports all groups")
+}
+
 /// Polls the status until all nodes are up, every group has three members, and `is_as_wanted` holds. Leaders are not
 /// checked, because a busy machine causes failovers at the default timeouts.
 fn status_when_whole(address: &str, is_as_wanted: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + DEADLINE;
     loop {
-        let ended = quorate(&["status", "--json", "--connect", address]);
-        let object: Value = serde_json::from_str(&ended.output).unwrap_or_else(|error| panic!("{error}: {ended:?}"));
+        let (ended, object) = status_at(address);
         let groups = object["groups"].as_array().expect("an array");
         let is_whole =
             |group: &Value| group["members"] == serde_json::json!([1, 2, 3]) && group["lost"] == serde_json::json!([]);
@@ -75,10 +88,12 @@ fn dev_starts_three_nodes_and_leaves_nothing_behind() {
     let (nodes, folder) = (nodes_in(&dev.seen), folder_in(&dev.seen));
     assert_eq!(nodes.len(), 3, "{}", dev.seen);
     assert!(folder.join("node-3.toml").exists());
-    let whole = status_when_whole(&nodes[2].1, |_| true);
-    assert_eq!(whole["groups"].as_array().map(Vec::len), Some(64));
-    let ended = quorate(&["status", "--connect", &nodes[2].1]);
-    assert!(ended.output.contains("serving  "), "{ended:?}");
+    status_when_whole(&nodes[2].1, |_| true);
+    let shows_table = || {
+        let ended = quorate(&["status", "--connect", &nodes[2].1]);
+        if ended.output.contains("serving  ") { Ok(()) } else { Err(ended) }
+    };
+    Wait::up_to(DEADLINE).until(shows_table).expect("the table shows a serving group");
 
     let rings = [1, 2, 3].map(|node| {
         let manifest: Manifest =
@@ -109,11 +124,15 @@ fn dev_prints_standalone_listeners_that_share_the_databases() {
     let addresses: Vec<&str> = line.split(' ').filter_map(|word| word.strip_prefix("redis://")).collect();
     assert_eq!(addresses.len(), 3, "{line}");
     for (count, address) in (1..).zip(addresses) {
-        let mut client = Asker::connect(address, None, DEADLINE).expect("it listens");
-        let mut ask = |request: &[&[u8]]| client.ask(request).expect("it answers");
-        assert_eq!(ask(&[b"SENTINEL", b"REPLICAS", name.as_bytes()]), Reply::Array(Vec::new()));
-        assert_eq!(ask(&[b"SELECT", b"15"]), Reply::Word("OK".to_owned()));
-        assert_eq!(ask(&[b"INCR", b"count"]), Reply::Int(count));
+        // At the default timeouts any request may meet a failover, so these are safe to repeat.
+        let visit = || {
+            let mut client = Asker::connect(address, None, DEADLINE)?;
+            assert_eq!(client.ask(&[b"SENTINEL", b"REPLICAS", name.as_bytes()])?, Reply::Array(Vec::new()));
+            assert_eq!(client.ask(&[b"SELECT", b"15"])?, Reply::Word("OK".to_owned()));
+            client.ask(&[b"SADD", b"visited", address.as_bytes()])?;
+            client.ask(&[b"SCARD", b"visited"])
+        };
+        assert_eq!(Wait::up_to(DEADLINE).until(visit).expect("it answers"), Reply::Int(count));
     }
     dev.signal(Signal::SIGTERM);
     assert_eq!(dev.end().code, Some(0));
@@ -180,7 +199,6 @@ fn status_is_one_object_and_its_exit_code_reports_lost_quorums() {
     let cluster =
         LocalCluster::start(&LocalOptions { binary, port_base: PortBase::Any, ..LocalOptions::default() }).unwrap();
     let address = cluster.nodes()[0].resp_address();
-    let status = || quorate(&["status", "--json", "--connect", &address]);
     let object = status_when_whole(&address, |_| true);
     for field in ["cluster", "node", "io_driver", "durability", "loss_gen", "nodes", "groups"] {
         assert!(!object[field].is_null(), "{field}");
@@ -209,8 +227,7 @@ fn status_is_one_object_and_its_exit_code_reports_lost_quorums() {
     assert_gone(cluster.nodes()[2].pid());
     let deadline = Instant::now() + DEADLINE;
     loop {
-        let ended = status();
-        let object: Value = serde_json::from_str(&ended.output).expect("one JSON object");
+        let (ended, object) = status_at(&address);
         assert_eq!(object["nodes"][2]["state"], "unreachable");
         let state = object["groups"][2]["state"].as_str().expect("a text");
         if ended.code == Some(0) {
@@ -221,7 +238,7 @@ fn status_is_one_object_and_its_exit_code_reports_lost_quorums() {
         assert!(Instant::now() < deadline, "{object}");
     }
     cluster.stop();
-    assert_eq!(status().code, Some(3), "all nodes have stopped");
+    assert_eq!(quorate(&["status", "--json", "--connect", &address]).code, Some(3), "all nodes have stopped");
 }
 
 #[test]

@@ -13,7 +13,6 @@ use quorate::local_cluster::{Child, LocalCluster};
 use crate::listeners::Listener;
 use crate::raw::Raw;
 use crate::servers::{options, ports, standalone_cluster_with, standalone_ports};
-use crate::settings::STEADY;
 use crate::tools::until;
 use crate::{needs, redis_py, tools};
 
@@ -22,7 +21,7 @@ const STANDALONE: &[Listener] = &[Listener::Standalone];
 const DATABASE: u8 = 3;
 
 fn passes(interpreter: &Path, script: &str, scenario: &str, listeners: &[Listener]) {
-    let mut cluster = standalone_cluster_with(options(), &[&STEADY[..], &["limits.request_timeout=60s"][..]].concat());
+    let mut cluster = standalone_cluster_with(options(), &["limits.request_timeout=60s"]);
     if listeners.contains(&Listener::Base) {
         let urls: Vec<String> = ports(&cluster).iter().map(|port| format!("redis://127.0.0.1:{port}")).collect();
         let arguments: Vec<&str> = [scenario].into_iter().chain(urls.iter().map(String::as_str)).collect();

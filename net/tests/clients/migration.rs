@@ -17,7 +17,6 @@ use tempfile::TempDir;
 use crate::listeners::Listener;
 use crate::needs;
 use crate::servers::{RedisServer, cluster, options, ports, standalone_cluster, standalone_cluster_with};
-use crate::settings::{STEADY, cluster_with_only};
 use crate::tools::{self, Finished, until};
 
 #[test]
@@ -38,7 +37,7 @@ fn a_million_keys_go_to_quorate_and_back_under_writes() {
 
 fn round_trip(count: u32, listener: Listener) {
     let (Some(first), Some(last)) = (Redis::start_valkey(&[]), Redis::start_valkey(&[])) else { return };
-    let quorate = standalone_cluster_with(LocalOptions { binary: Some(daemon()), ..options() }, &STEADY);
+    let quorate = standalone_cluster_with(LocalOptions { binary: Some(daemon()), ..options() }, &[]);
     let url_at = |node: usize| format!("redis://127.0.0.1:{}", listener.ports(&quorate)[node]);
     fill(&mut connect(&first.url), count);
     // The last database gets its first key during the copy. The others have keys whose names change in database 0.
@@ -181,7 +180,7 @@ fn two_listeners_of_one_cluster_are_one_server() {
 #[test]
 fn databases_are_found_at_a_node_that_has_no_replica_of_them() {
     let (Some(first), Some(last)) = (Redis::start(&[]), Redis::start(&[])) else { return };
-    let settings = [&STEADY[..], &["cluster.replicas=3", "cluster.write_quorum=2"][..]].concat();
+    let settings = ["cluster.replicas=3", "cluster.write_quorum=2"];
     let quorate = standalone_cluster_with(LocalOptions { nodes: 5, ..options() }, &settings);
     let url = format!("redis://127.0.0.1:{}", Listener::Standalone.ports(&quorate)[4]);
     for database in 0..16 {
@@ -235,7 +234,7 @@ fn a_key_that_the_source_hides_is_neither_deleted_nor_called_equal() {
 #[test]
 fn a_copy_outlives_a_leader_of_its_target() {
     let (Some(first), Some(last)) = (Redis::start(&[]), Redis::start(&[])) else { return };
-    let mut quorate = cluster_with_only(options(), &["replication.suspicion=2s", "balance.follow_clients=false"]);
+    let mut quorate = cluster();
     // The first master is a per-CPU port, which follows the base port of its node.
     let nodes: String = ask(&mut connect(&url_of(&quorate, 0)), "CLUSTER NODES");
     let master = nodes.lines().find(|line| line.contains("master") && !line.ends_with("connected")).unwrap();

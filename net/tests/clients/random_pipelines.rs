@@ -18,7 +18,6 @@ use crate::same_as_redis::words;
 use crate::servers::{
     RedisServer, cluster, cluster_with_settings, options, ports, standalone_cluster, standalone_cluster_with,
 };
-use crate::settings::STEADY;
 
 /// Requests, and the text of those that get a reply.
 #[derive(Default)]
@@ -132,7 +131,7 @@ fn pipelines_match_redis_at_the_default_limits() {
 fn pipelines_match_redis_on_five_nodes_with_small_limits() {
     let shape = LocalOptions { nodes: 5, cpus: 2, ..options() };
     let limits = ["cluster.replicas=3", "cluster.write_quorum=2", "limits.pipeline_max=24"];
-    let cluster = standalone_cluster_with(shape, &[&STEADY[..], &limits[..]].concat());
+    let cluster = standalone_cluster_with(shape, &limits);
     compare_with_redis(&cluster, Listener::Base, 200..205);
     compare_with_redis(&cluster, Listener::Standalone, 210..212);
 }

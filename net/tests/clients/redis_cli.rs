@@ -121,13 +121,16 @@ fn a_paused_lease_holder_is_fenced_when_it_resumes(program: &Path, cluster: &Loc
         .expect("the program is there");
     let mut input = holder.stdin.take().expect("it is piped");
     let pid = Pid::from_raw(i32::try_from(holder.id()).expect("process ids are small"));
-    writeln!(input, "lease.grant px A PX 3000").expect("it reads");
+    writeln!(input, "lease.grant px A PX 600000").expect("it reads");
     until("lease.ttl px", "holder\nA\n");
     let old = token();
     writeln!(input, "set px 100 fence {old}").expect("it reads");
     until("get px", "100");
 
     kill(pid, Signal::SIGSTOP).expect("it runs");
+    // The lease becomes short only now, because the steps above may take seconds.
+    let renewed = ask(&format!("lease.keepalive px PX 1000 fence {old}"));
+    assert!(renewed.contains("token\n"), "{renewed}");
     until("lease.grant px B PX 60000 WAIT 500", "token\n");
     let new = token();
     assert_eq!(ask(&format!("set px 95 fence {new}")), "OK\n");

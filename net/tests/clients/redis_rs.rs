@@ -195,7 +195,8 @@ fn the_same_checks_pass_against_redis() {
 fn cluster_client_finds_every_key(cluster: &LocalCluster) {
     for protocol in PROTOCOLS {
         let nodes: Vec<ConnectionInfo> = ports(cluster).into_iter().map(|port| info(port, protocol)).collect();
-        let client = ClusterClient::builder(nodes).use_protocol(protocol).response_timeout(DEADLINE).build();
+        let builder = ClusterClient::builder(nodes).use_protocol(protocol);
+        let client = builder.connection_timeout(DEADLINE).response_timeout(DEADLINE).build();
         let mut connection = client.and_then(|client| client.get_connection()).expect("a cluster");
         let p = format!("{protocol:?}:");
         let checked = strings(&mut connection, &p)

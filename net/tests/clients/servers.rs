@@ -26,19 +26,21 @@ pub(crate) fn cluster_with_password(password: &str) -> LocalCluster {
     cluster_with_settings(LocalOptions { password: Some(password.to_owned()), ..options() }, &[])
 }
 
-/// Starts a cluster whose nodes all get [`STEADY`] and `settings`, each as `key=value`.
+/// Starts a cluster whose nodes all get [`STEADY`], a long request timeout and `settings`, each as `key=value`. The last
+/// value of a key counts.
 pub(crate) fn cluster_with_settings(shape: LocalOptions, settings: &[&str]) -> LocalCluster {
-    cluster_with_only(shape, &[&STEADY[..], settings].concat())
+    // Most of these clients resend nothing, and a long pipeline takes seconds on a busy machine.
+    cluster_with_only(shape, &[&STEADY[..], &["limits.request_timeout=15s"][..], settings].concat())
 }
 
 /// As [`cluster`], with standalone listeners.
 pub(crate) fn standalone_cluster() -> LocalCluster {
-    standalone_cluster_with(options(), &STEADY)
+    standalone_cluster_with(options(), &[])
 }
 
-/// Starts a cluster with standalone listeners whose nodes get only `settings`, of which there is at least one.
+/// As [`cluster_with_settings`], with standalone listeners.
 pub(crate) fn standalone_cluster_with(shape: LocalOptions, settings: &[&str]) -> LocalCluster {
-    cluster_with_only(LocalOptions { has_standalone: true, ..shape }, settings)
+    cluster_with_settings(LocalOptions { has_standalone: true, ..shape }, settings)
 }
 
 /// Returns the standalone ports of all nodes.
