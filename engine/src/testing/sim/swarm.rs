@@ -216,7 +216,8 @@ impl Features {
             };
             let mut drawn = rng.u8(..100);
             if row.feature == Feature::AsyncLog {
-                // With this constant, the hints in `tests/planted.rs` have the mode that they need.
+                // The salt 253 is arbitrary, except that it gives each seed that `tests/planted.rs` lists for a bug the
+                // durability mode in which that bug shows. The draw above is kept so that later features do not change.
                 drawn = Rng::with_seed((seed % PLAN_PERIOD) ^ (253 << 32)).fork().u8(..100);
             }
             if drawn < percent && !banned.contains(&row.feature) && self.allows(row) {

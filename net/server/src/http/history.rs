@@ -4,8 +4,8 @@
 //! The last entry is a mark, unless there are none. Indexes are never reused.
 //!
 //! # Bounds
-//! [`BYTES_MAX`] divided by `Settings::buffer_divisor`, or one page if that is larger. The oldest entries are discarded, whoever has
-//! yet to read them.
+//! [`BYTES_MAX`], or as little as an eighth of it under a low `node.resident_max`, but always one page. The oldest entries are
+//! discarded, whoever has yet to read them.
 
 use std::collections::VecDeque;
 

@@ -4,7 +4,8 @@
 //! cursors differ in few groups, so most are stored as a difference from an earlier one.
 //!
 //! # Bounds
-//! [`BYTES_MAX`] divided by `Settings::buffer_divisor`, or one series if that is larger. The oldest names are forgotten first.
+//! [`BYTES_MAX`], or as little as an eighth of it under a low `node.resident_max`, but always one series. The oldest names are
+//! forgotten first.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, RandomState};
