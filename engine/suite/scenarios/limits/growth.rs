@@ -357,7 +357,7 @@ impl Draw {
 }
 
 fn plain(op: Op, key: &str, value: impl AsRef<[u8]>, number: i64) -> Vec<u8> {
-    encoded(Command { value: value.as_ref(), number, ..Command::new(op, key.as_bytes()) })
+    encoded(super::command(op, key.as_bytes(), value.as_ref(), number))
 }
 
 fn transaction(draw: &mut Draw, templates: &[&str]) -> Vec<u8> {
