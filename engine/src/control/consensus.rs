@@ -268,7 +268,7 @@ impl<S: CoreStore> Core<S> {
             }
             CoreInput::Message { .. } => return,
             CoreInput::Standing { from, standing } => self.handle_store_status(from, standing),
-            CoreInput::CoreConfig { from, core_config } => self.handle_config(from, *core_config),
+            CoreInput::CoreConfig { from, core_config } => self.handle_config(now, from, *core_config),
             CoreInput::Connected(node) if self.is_peer(node) => self.on_connected(node),
             CoreInput::Connected(_) => return,
             CoreInput::Gone(replica) => self.handle_exit(replica, now),

@@ -26,7 +26,7 @@ impl<S: CoreStore> Core<S> {
             return;
         }
         self.backoff.record_round(now, self.consensus.round());
-        self.detector.set_backoff(self.backoff.factor(now), now);
+        self.detector.set_backoff(self.backoff.detector_factor(now), now);
         let required = self.state.as_ref().map(State::required_version).unwrap_or_default();
         if required > self.store_version {
             self.store.require(required);
@@ -66,7 +66,7 @@ impl<S: CoreStore> Core<S> {
             }
         }
         if let Some(next) = self.state.as_ref().and_then(|state| self.core_config.next(state)) {
-            self.begin_config(next);
+            self.begin_config(now, next);
             self.apply_decided(now);
         }
     }

@@ -4,6 +4,9 @@
 //! would start the next recovery. Every core node derives the back-off from the entries that it applies, so it survives elections.
 //! A back-off that is soon needed again lasts longer, so an overloaded cluster does not relapse each time one ends.
 //!
+//! A new core configuration delays heartbeats too, because each voter syncs it to its store before it sends the next one. That
+//! lengthens only the failure detector's timeouts, so the election that follows is no slower.
+//!
 //! # Time and units
 //! The core node's monotonic clock.
 
@@ -30,13 +33,15 @@ pub(super) struct Backoff {
     /// In suspicion times.
     hold: u32,
     until: Option<Instant>,
+    /// Until when voters may be writing a new core configuration.
+    new_config_until: Instant,
     /// The last consensus round that was recorded.
     round: u32,
 }
 
 impl Backoff {
     pub(super) fn new(suspicion: Duration) -> Self {
-        Self { suspicion, hold: HOLD, until: None, round: 0 }
+        Self { suspicion, hold: HOLD, until: None, new_config_until: Instant(0), round: 0 }
     }
 
     pub(super) fn set_suspicion(&mut self, suspicion: Duration) {
@@ -58,6 +63,15 @@ impl Backoff {
         if core::mem::replace(&mut self.round, round) != round && self.is_active(now) {
             self.extend(now);
         }
+    }
+
+    pub(super) fn record_new_config(&mut self, now: Instant) {
+        self.new_config_until = now.saturating_add(self.suspicion.saturating_mul(HOLD));
+    }
+
+    /// As [`Self::factor`], for the failure detector.
+    pub(super) fn detector_factor(&self, now: Instant) -> u32 {
+        if now < self.new_config_until { FACTOR } else { self.factor(now) }
     }
 
     /// Returns the factor by which timeouts are lengthened.

@@ -7,6 +7,7 @@ use super::gate::Gate;
 use super::paxos::Consensus;
 use super::{Core, CoreConfig, CoreOutput, CoreStore, Entry, Place, Role, Standing};
 use crate::base::ids::NodeId;
+use crate::base::time::Instant;
 use crate::control::types::voters::VOTERS_MAX;
 use crate::util::flat::FlatSet;
 
@@ -27,14 +28,14 @@ impl<S: CoreStore> Core<S> {
         }
     }
 
-    pub(super) fn handle_config(&mut self, from: NodeId, core_config: CoreConfig) {
+    pub(super) fn handle_config(&mut self, now: Instant, from: NodeId, core_config: CoreConfig) {
         // The sender need not be a peer: all voters that this node knows may have left.
         if !(1..=VOTERS_MAX).contains(&core_config.stores.len()) || core_config.stores.contains_key(&NodeId(0)) {
             return;
         }
         let id = core_config.id();
         if core_config.follows(&self.core_config) {
-            self.begin_config(core_config);
+            self.begin_config(now, core_config);
         }
         if id == self.core_config.id() && self.is_peer(from) && !self.role.has_left() {
             // The peer's earlier messages in this configuration arrived too soon, so treat it as newly connected.
@@ -47,7 +48,7 @@ impl<S: CoreStore> Core<S> {
         self.consensus.on_connected(node);
     }
 
-    pub(super) fn begin_config(&mut self, core_config: CoreConfig) {
+    pub(super) fn begin_config(&mut self, now: Instant, core_config: CoreConfig) {
         let me = self.settings.me;
         if core_config.stores.get(&me).is_some_and(|store| *store != self.core_config.stores[&me]) {
             self.role = Role::Replaced;
@@ -55,6 +56,7 @@ impl<S: CoreStore> Core<S> {
             return;
         }
         self.store.begin_config(&core_config);
+        self.backoff.record_new_config(now);
         self.gate = Gate::default();
         let informed: FlatSet<NodeId> =
             self.core_config.stores.keys().chain(core_config.stores.keys()).copied().collect();

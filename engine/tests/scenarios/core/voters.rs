@@ -1,11 +1,12 @@
 //! The core's voters change while nodes crash and connections fail, and nothing that was acknowledged is forgotten.
 
+use quorate_engine::control::journal::Event;
 use quorate_engine::control::operation::{Outcome, Refusal};
 use quorate_engine::control::voters::{VoterChange, VoterError};
 use quorate_engine::ids::NodeId;
 
-use super::stage::Stage;
-use super::{A, B, C, D, inject_fault};
+use super::stage::{SUSPICION_MS, Stage};
+use super::{A, B, C, D, inject_fault, state};
 use crate::support::E;
 
 fn start(voter_count: u16, seed: u64) -> Stage {
@@ -73,6 +74,22 @@ fn a_change_that_would_lose_the_majority_is_refused() {
         assert_eq!(change(&mut stage, D, &VoterChange::Demote(node)), Outcome::Reported);
     }
     assert_eq!(change(&mut stage, D, &VoterChange::Demote(A)), refused(VoterError::Last(A)));
+    finish(&mut stage);
+}
+
+/// A voter sends no heartbeat while it syncs the new configuration to its store.
+#[test]
+fn a_voter_has_longer_to_be_heard_only_right_after_a_change() {
+    let mut stage = start(3, 7);
+    assert_eq!(change(&mut stage, D, &VoterChange::Promote(vec![D, E])), Outcome::Reported);
+    let down = Event::NodeDown { replica: stage.nodes[&B].replica.expect("registered") };
+    for is_suspected in [false, true] {
+        stage.node_mut(B).is_mute = true;
+        stage.run_for(3 * SUSPICION_MS);
+        stage.node_mut(B).is_mute = false;
+        stage.run_for(8 * SUSPICION_MS);
+        assert_eq!(state(&stage, A).journal().from(1).any(|it| it.event == down), is_suspected);
+    }
     finish(&mut stage);
 }
 
