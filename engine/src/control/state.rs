@@ -31,6 +31,7 @@ mod nodes;
 mod password;
 mod placement;
 mod quorums;
+mod refill;
 mod restored;
 mod resuming;
 pub(crate) mod update;

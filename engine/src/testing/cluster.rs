@@ -557,7 +557,7 @@ impl Cluster {
     fn run(&mut self, node: NodeId) {
         self.next_token += 1;
         let register = Register { node, nonce: FeatureVersion::LATEST.nonce(self.next_token), is_cache: false };
-        let me = self.core.apply(&register).registered.expect("a registration");
+        let me = self.core.apply_and_refill(&register).registered.expect("a registration");
         let mut engine = self.new_engine(me);
         super::collections::Scripts::install(&mut engine);
         self.nodes.insert(node, (me, engine));

@@ -9,7 +9,7 @@
 //! core goes on where the last one stopped. A group that was moved for its load or by an operator is *pinned*: it counts where it
 //! was before, so that evening out the counts neither undoes the move nor compensates for it.
 //!
-//! Replacing the replicas of a dead node comes before all that. Every move needs room on its target.
+//! Replacing the replicas of a dead node, and those that a drain has dropped, comes before all that. Every move needs room on its target.
 //!
 //! For a leader, the first of these decides: a pin or a drain, the preferences of the [`LeaderPolicy`], the node of its clients,
 //! a near quorum, load, counts. The ends of a cut link are given no leaders; the planner takes away those that they have.
@@ -34,6 +34,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::time::Instant;
 use crate::control::policy::detector::Detector;
@@ -184,6 +185,10 @@ impl Balancer {
             let holders = self.holders(state, now);
             decisions = self.repairs.step(&settings, now, state, (&self.loads, &holders));
         }
+        // The other moves are planned again in the next step, with the room that is left.
+        if let Some(refill) = self.refill(state, now) {
+            return Some(refill);
+        }
         if decisions.is_empty() && !self.is_paused(state) && self.stability.are_nodes_settled(now) {
             if let Some(merge) = self.loads.merge(&settings, now, state) {
                 return Some(decide(state, vec![merge]));
@@ -231,6 +236,7 @@ impl Balancer {
             | Order::Unpin(_)
             | Order::Pause(_)
             | Order::Adopt(_)
+            | Order::Refill(_)
             | Order::RecordCuts(_) => Ok(()),
         }
     }
@@ -256,7 +262,7 @@ impl Balancer {
         self.admission.admit((&self.loads, &holders), state, now, decision)
     }
 
-    /// Returns what becomes of the replicas of each node that is down, as of the last step.
+    /// Returns what becomes of the replicas of each node that is down, and what holds up a refill, as of the last step.
     #[must_use]
     pub fn repairs(&self) -> &[Repair] {
         self.repairs.findings()
@@ -312,6 +318,16 @@ impl Balancer {
             }
         };
         state.holders().map(holder).collect()
+    }
+
+    /// Returns the order that gives under-replicated groups the nodes that have room for them.
+    fn refill(&mut self, state: &State, now: Instant) -> Option<Order> {
+        if state.feature_version() < FeatureVersion::V7 || state.under_replicated().next().is_none() {
+            return None;
+        }
+        let holders = self.holders(state, now);
+        let copies = self.repairs.refill(now, state, (&self.loads, &holders));
+        (!copies.is_empty()).then_some(Order::Refill(copies))
     }
 
     /// Takes back the moves whose target is down or does not take over.

@@ -1,6 +1,9 @@
 //! Node registration, health, draining and removal in the core's state.
 
+use core::ops::RangeInclusive;
+
 use super::{Holder, Registered, State};
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use crate::base::planted;
 use crate::control::types::journal::Event;
@@ -57,18 +60,39 @@ impl State {
         }
     }
 
-    /// Moves groups off draining nodes and caches, and fills each up to the replication factor where possible.
+    /// Moves groups off draining nodes and caches.
     pub(super) fn place(&mut self) {
-        let placed = self.placed_without(&self.roster.idle());
+        self.place_within(self.replica_range());
+    }
+
+    /// As [`Self::place`], and fills each group up to the replication factor where possible.
+    pub(super) fn fill(&mut self) {
+        let replicas = self.quorum_config().replicas();
+        self.place_within(replicas..=replicas);
+    }
+
+    /// Returns the numbers of nodes that [`Self::place`] leaves as they are. The state knows no sizes, so from feature version 7 on it
+    /// leaves an under-replicated group to the balancer.
+    fn replica_range(&self) -> RangeInclusive<usize> {
+        let replicas = self.quorum_config().replicas();
+        if self.feature_version >= FeatureVersion::V7 { 0..=replicas } else { replicas..=replicas }
+    }
+
+    fn place_within(&mut self, replicas: RangeInclusive<usize>) {
+        let placed = self.placed_without(&self.roster.idle(), replicas);
         for (group, nodes) in self.groups.iter_mut().zip(placed) {
             group.replace_nodes(nodes);
         }
     }
 
     /// Returns the nodes that would hold each group if these ones held none.
-    fn placed_without(&self, leaving: &FlatSet<NodeId>) -> Vec<Vec<NodeId>> {
+    pub(super) fn placed_without(
+        &self,
+        leaving: &FlatSet<NodeId>,
+        replicas: RangeInclusive<usize>,
+    ) -> Vec<Vec<NodeId>> {
         let held: Vec<&[NodeId]> = self.groups.iter().map(|group| group.nodes.as_slice()).collect();
-        place(&held, leaving, &self.nodes_up(), self.quorum_config().replicas())
+        place(&held, leaving, &self.nodes_up(), replicas)
     }
 
     pub(super) fn nodes_up(&self) -> FlatSet<NodeId> {
@@ -99,7 +123,7 @@ impl State {
             let is_exact = self.rules().drains_by_id();
             let ids =
                 (0..).zip(&self.groups).map(|(position, group)| if is_exact { group.id() } else { GroupId(position) });
-            let placed = ids.zip(self.placed_without(&leaving));
+            let placed = ids.zip(self.placed_without(&leaving, self.replica_range()));
             let up = |nodes: &[NodeId]| {
                 nodes
                     .iter()
@@ -169,7 +193,7 @@ impl State {
             if self.down.remove(&replica) {
                 happened.push(Event::NodeBack { replica });
                 self.announce_resyncs(replica, happened);
-                // Groups may have lacked it when another node was drained.
+                // Below feature version 7, it joins the groups that a drain has left under-replicated.
                 self.place();
             }
         }

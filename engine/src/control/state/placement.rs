@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Group, Hope, State};
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::slots::SlotRange;
 use crate::config::GroupConfig;
@@ -199,9 +200,12 @@ impl State {
             }
             Order::Reshape(ref reshape) => return self.check_reshape(reshape).map(|()| None),
             Order::RecordCuts(_) if !self.rules().records_cuts() => return Err(OrderError::Malformed),
+            Order::Refill(_) if self.feature_version < FeatureVersion::V7 => return Err(OrderError::Malformed),
             // Where it is valid, it is carried out as a drain and never gets here.
             Order::Drain { .. } => return Err(OrderError::Malformed),
-            Order::Decide(_) | Order::Pause(_) | Order::Adopt(_) | Order::RecordCuts(_) => return Ok(None),
+            Order::Decide(_) | Order::Pause(_) | Order::Adopt(_) | Order::RecordCuts(_) | Order::Refill(_) => {
+                return Ok(None);
+            }
         };
         self.check_move(&step)?;
         if self.is_at_rest(step.group) { Ok(Some(step)) } else { Err(OrderError::Busy(step.group)) }
@@ -250,6 +254,7 @@ impl State {
             }
             Order::Adopt(map) => self.adopt(&map, happened),
             Order::RecordCuts(cuts) => self.cuts = cuts,
+            Order::Refill(copies) => self.refill(&copies),
             Order::Pause(is_paused) => {
                 self.is_balancing_paused = is_paused;
                 happened.push(if is_paused { Notice::RebalancePaused } else { Notice::RebalanceResumed }.event());

@@ -23,7 +23,7 @@ impl State {
             .then(|| QuorumPolicy::new(self.quorum_config()).with_zones(self.nodes.keys().filter_map(zone)))
     }
 
-    /// Adopts N, R and W, and places each group on N nodes. The planner then moves the groups there.
+    /// Adopts N, R and W, and places each group on N nodes if N has changed. The planner then moves the groups there.
     pub(super) fn configure(&mut self, config: QuorumConfig) -> Result<(), QuorumError> {
         let able = self.nodes_able();
         // Lowering W must work while nodes are down.
@@ -39,7 +39,11 @@ impl State {
             config.replicas(),
         );
         self.groups.iter_mut().zip(placed).for_each(|(group, nodes)| group.replace_nodes(nodes));
-        self.place();
+        if grows {
+            self.fill();
+        } else {
+            self.place();
+        }
         Ok(())
     }
 }

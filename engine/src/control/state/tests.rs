@@ -5,6 +5,7 @@ use crate::base::ids::Epoch;
 use crate::base::slots::SlotMap;
 use crate::config::Member;
 use crate::control::types::operation::{Loss, Refusal};
+use crate::control::types::order::OrderError;
 use crate::control::types::record::ChangeKind;
 use crate::control::types::roster::RosterError;
 
@@ -192,6 +193,19 @@ fn who_is_down_holds_no_write_and_comes_in_when_it_is_back() {
     assert_eq!(state.nodes_of(group), [1, 2].map(NodeId));
     observe(&mut state, &[], &[four]);
     assert_eq!(state.nodes_of(group), [1, 2, 4].map(NodeId));
+}
+
+#[test]
+fn at_version_6_the_state_refills_groups_and_takes_no_order_for_it() {
+    let mut state = State::new(birth());
+    for node in 1..=3 {
+        register(&mut state, node, FeatureVersion::V6.nonce(7));
+    }
+    assert_eq!(state.feature_version(), FeatureVersion::V6);
+    operate(&mut state, 1, Decision::Drain { node: NodeId(3), is_wanted: true });
+    assert_eq!(state.check_order(&Order::Refill(Vec::new())), Err(OrderError::Malformed));
+    register(&mut state, 4, FeatureVersion::V6.nonce(7));
+    assert_eq!(state.nodes_of(GroupId(0)), [1, 2, 4].map(NodeId));
 }
 
 #[test]

@@ -141,6 +141,8 @@ pub enum Order {
         /// The node that takes its place in each group.
         targets: Vec<(GroupId, NodeId)>,
     },
+    /// Adds a node to each of these groups, unless it has N nodes by now or the node cannot take it. Since feature version 7.
+    Refill(Vec<(GroupId, NodeId)>),
 }
 
 /// Why an operator's order is refused.

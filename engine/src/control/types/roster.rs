@@ -6,11 +6,13 @@
 //! # Placement
 //! Each group should be on as many nodes as the replication factor. Existing replicas stay where they are. A leaving
 //! node is replaced by the live, remaining node with the fewest groups, with ties going to the lowest id. If there is
-//! none, the group stays under-replicated until a node arrives. Moving groups to a new node is the balancer's job.
+//! none, the group stays under-replicated until a node with room arrives. Refilling it, and moving groups to a new node, is the
+//! balancer's job.
 //!
 //! # Bounds
 //! At most [`NODES_MAX`] nodes can register.
 
+use core::ops::RangeInclusive;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -207,21 +209,21 @@ impl Roster {
 }
 
 /// Assigns nodes to each group by the module's placement rule. `held` lists each group's current nodes in ascending
-/// order, and `able` the nodes that are up.
+/// order, and `able` the nodes that are up. A group keeps its number of nodes as far as that is within `replicas`.
 ///
 /// Cost: O(groups × replicas × nodes).
 pub(in crate::control) fn place(
     held: &[&[NodeId]],
     leaving: &FlatSet<NodeId>,
     able: &FlatSet<NodeId>,
-    replicas: usize,
+    replicas: RangeInclusive<usize>,
 ) -> Vec<Vec<NodeId>> {
     let stays = |nodes: &&[NodeId]| nodes.iter().copied().filter(|node| !leaving.contains(node)).collect();
     let mut placed: Vec<Vec<NodeId>> = held.iter().map(stays).collect();
     let mut load: FlatMap<NodeId, usize> = FlatMap::new();
     placed.iter().flatten().for_each(|node| *load.entry(*node).or_default() += 1);
-    for nodes in &mut placed {
-        while nodes.len() < replicas {
+    for (nodes, before) in placed.iter_mut().zip(held) {
+        while nodes.len() < before.len().clamp(*replicas.start(), *replicas.end()) {
             let others = able.iter().filter(|node| !leaving.contains(node) && !nodes.contains(node));
             let least = others.min_by_key(|node| (load.get(*node).copied().unwrap_or_default(), **node));
             let Some(node) = least.copied() else { break };
@@ -269,18 +271,19 @@ mod tests {
     fn the_node_with_the_fewest_groups_replaces_one_that_leaves() {
         let held = [ids(&[1, 2, 3]), ids(&[1, 2, 3]), ids(&[1, 3, 4])];
         let held: Vec<&[NodeId]> = held.iter().map(Vec::as_slice).collect();
-        let placed = place(&held, &set(&[3]), &set(&[1, 2, 3, 4, 5]), 3);
+        let placed = place(&held, &set(&[3]), &set(&[1, 2, 3, 4, 5]), 0..=3);
         assert_eq!(placed, [ids(&[1, 2, 5]), ids(&[1, 2, 4]), ids(&[1, 4, 5])]);
     }
 
     #[test]
-    fn a_group_that_no_node_can_join_has_fewer_replicas_until_one_is_added() {
+    fn a_group_that_no_node_can_join_has_fewer_replicas_until_it_is_filled() {
         let held = [ids(&[1, 2, 3])];
         let held: Vec<&[NodeId]> = held.iter().map(Vec::as_slice).collect();
-        let placed = place(&held, &set(&[3]), &set(&[1, 2, 3]), 3);
+        let placed = place(&held, &set(&[3]), &set(&[1, 2, 3]), 0..=3);
         assert_eq!(placed, [ids(&[1, 2])]);
         let held: Vec<&[NodeId]> = placed.iter().map(Vec::as_slice).collect();
-        assert_eq!(place(&held, &set(&[3]), &set(&[1, 2, 3, 4]), 3), [ids(&[1, 2, 4])]);
+        assert_eq!(place(&held, &set(&[3]), &set(&[1, 2, 3, 4]), 0..=3), [ids(&[1, 2])]);
+        assert_eq!(place(&held, &set(&[3]), &set(&[1, 2, 3, 4]), 3..=3), [ids(&[1, 2, 4])]);
     }
 
     proptest! {
@@ -298,7 +301,7 @@ mod tests {
             let held: Vec<&[NodeId]> = held.iter().map(Vec::as_slice).collect();
             let leaving = set(&[leaving]);
             let able: FlatSet<NodeId> = (1..=nodes + spare).map(NodeId).collect();
-            let placed = place(&held, &leaving, &able, 3);
+            let placed = place(&held, &leaving, &able, 0..=3);
             for (before, after) in held.iter().zip(&placed) {
                 let staying = before.iter().filter(|node| !leaving.contains(node));
                 prop_assert!(staying.clone().all(|node| after.contains(node)));

@@ -74,7 +74,7 @@ impl Cluster {
         recovery.read(&mut disk.clone(), &self.settings(), |_| true)?;
         let (mut core, start) = (self.core().clone(), self.next_token + 1);
         let resumption = Resumption { replica: *replica, old: *old, new: FeatureVersion::LATEST.nonce(start), saved };
-        let me = core.apply(&resumption.command()).registered.expect("the core accepts it");
+        let me = core.apply_and_refill(&resumption.command()).registered.expect("the core accepts it");
         assert_eq!(me == *replica, saved != Saved::Part);
         let mut engine = self.new_engine(me);
         recovery.fit(&engine)?;

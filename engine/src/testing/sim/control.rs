@@ -4,9 +4,10 @@
 //! Requests, updates and heartbeats can be delayed, lost or reordered. During the chaos phase, leaders are deposed and
 //! groups are moved at random.
 
+use core::mem::take;
 use core::time::Duration;
 
-use super::plan::MS;
+use super::plan::{MS, Plan};
 use super::regions::LEADER_MOVED;
 use super::storms::ControlMessage;
 use super::swarm::Feature;
@@ -54,6 +55,8 @@ pub(super) struct Core {
     pub(super) operations: u64,
     /// The last one that the planner was given.
     topology: Topology,
+    /// Whether real core nodes have changed which nodes take replicas since the last look.
+    needs_refill: bool,
 }
 
 impl Core {
@@ -72,12 +75,14 @@ impl Core {
             left_out: FlatSet::new(),
             operations: 0,
             topology: Topology::default(),
+            needs_refill: false,
         }
     }
 
-    /// Applies a command as if committed.
-    fn apply(&mut self, command: &Command) -> Applied {
-        let applied = self.state.apply(command);
+    /// Applies a command as if committed. In a plan without the balancer, it also refills under-replicated groups.
+    fn apply(&mut self, command: &Command, plan: &Plan) -> Applied {
+        let applied =
+            if plan.moves.is_some() { self.state.apply(command) } else { self.state.apply_and_refill(command) };
         self.record_changes(&applied.changed);
         applied
     }
@@ -88,6 +93,9 @@ impl Core {
         let groups = state.groups().map(|record| record.active().group);
         let changed: Vec<GroupId> =
             groups.filter(|group| version(state, *group) != version(&self.state, *group)).collect();
+        self.needs_refill |= !state.incarnations().eq(self.state.incarnations())
+            || !self.state.down().is_subset(state.down())
+            || state.roster().draining() != self.state.roster().draining();
         self.state = state.clone();
         self.record_changes(&changed);
     }
@@ -217,7 +225,7 @@ impl Sim {
         let now = Instant(self.now);
         let core = self.core.as_mut()?;
         let nonce = self.upgrade.build_of(node).nonce(nonce);
-        let applied = core.apply(&Command::Register { node, nonce, is_cache: false });
+        let applied = core.apply(&Command::Register { node, nonce, is_cache: false }, &self.plan);
         let replica = applied.registered.expect("a registration");
         core.detector.expect(replica, now);
         applied.changed.iter().for_each(|group| self.tell_group(*group));
@@ -340,7 +348,7 @@ impl Sim {
         }
         let Some(core) = &mut self.core else { return };
         let next_event = core.state.journal().next();
-        let Applied { changed, superseded, .. } = core.apply(command);
+        let Applied { changed, superseded, .. } = core.apply(command, &self.plan);
         self.note_cutovers(next_event);
         changed.iter().for_each(|group| self.tell_group(*group));
         superseded.into_iter().for_each(|latest| self.tell_superseded(latest));
@@ -369,6 +377,9 @@ impl Sim {
         }
         self.balance();
         if self.plan.has(Feature::Consensus) {
+            if self.plan.moves.is_none() && self.core.as_mut().is_some_and(|core| take(&mut core.needs_refill)) {
+                self.refill();
+            }
             self.report_loads();
             return self.connect_hosts();
         }
@@ -437,6 +448,13 @@ impl Sim {
         let is_draining = |core: &Core| core.state.is_draining(node) == Some(true) && core.state.left(node).held > 0;
         if is_wanted && self.core.as_ref().is_some_and(is_draining) {
             self.note("a node was to give up what it held");
+        }
+    }
+
+    /// Refills under-replicated groups as if every node had room.
+    pub(super) fn refill(&mut self) {
+        for command in self.core.as_ref().map(|core| core.state.refills()).unwrap_or_default() {
+            self.decide(&command);
         }
     }
 

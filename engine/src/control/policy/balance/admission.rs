@@ -1,4 +1,4 @@
-//! Lets a drain, its end or a larger N into the core's log only if the replicas that it assigns fit their nodes.
+//! Lets a drain or a change of N into the core's log only if the replicas that it assigns fit their nodes.
 //!
 //! The replicated state assigns replicas by their counts. If that does not fit for a drain, the targets are chosen here instead,
 //! for the largest group first.
@@ -87,7 +87,7 @@ fn choose_targets(
     let mut groups: Vec<GroupId> = group_ids(state).filter(|group| state.nodes_of(*group).contains(&from)).collect();
     groups.sort_by_key(|group| Reverse(loads.size_of(*group)));
     let choose = |group: GroupId| {
-        let to = targets.ranked(group, from).into_iter().find(|to| room.check(group, *to).is_ok())?;
+        let to = targets.ranked(group, Some(from)).into_iter().find(|to| room.check(group, *to).is_ok())?;
         targets.record(to);
         room.reserve(group, to);
         Some((group, to))

@@ -1,8 +1,11 @@
-//! Replaces the replicas of a node that stays down.
+//! Replaces the replicas of a node that stays down, and those that a drain has dropped.
 //!
-//! Each is an ordinary move, so the planner adds the new member before it drops the old one. A node that returns keeps the groups
+//! A repair is an ordinary move, so the planner adds the new member before it drops the old one. A node that returns keeps the groups
 //! whose move has not begun. A group is left as it is if the move could make it less safe: if too few of its members are up to
 //! hold every acknowledged write, or if the copy would share a zone or host that the dead replica did not.
+//!
+//! A group that a drain has left under-replicated is refilled as soon as a node has room. No node is expected back with its data, so
+//! neither the delay nor a pause nor an outage holds that up. Like a drain, it begins all its copies at once.
 //!
 //! # Time and units
 //! Only the time in which this leader of the core has watched a node counts, and none in which half of the nodes were down. After
@@ -26,8 +29,11 @@ use crate::util::flat::FlatMap;
 /// Of a longer time between two looks, the rest was not watched.
 const GAP_MAX: Duration = Duration::from_secs(1);
 const LOOKS_PER_SETTLE: u32 = 4;
+/// More might not fit a value of the core.
+const REFILLS_PER_ORDER_MAX: usize = 128;
 
-/// What becomes of the replicas of a node that is down. It is shown as a sentence for operators.
+/// What becomes of the replicas of a node that is down, or why a live node does not get a missing one.
+/// It is shown as a sentence for operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Repair {
     /// The node.
@@ -60,6 +66,8 @@ pub enum RepairStatus {
     NoSpareDomain(GroupId),
     /// No suitable node has room for this group, of so many bytes.
     NoRoom(GroupId, u64),
+    /// The node is up, but neither it nor another has room for this under-replicated group, of so many bytes.
+    TooFull(GroupId, u64),
 }
 
 #[derive(Debug, Default)]
@@ -124,6 +132,40 @@ impl Repairs {
         }
         round.decisions
     }
+
+    /// Returns a further node for each under-replicated group that fits one.
+    pub(super) fn refill(
+        &mut self,
+        now: Instant,
+        state: &State,
+        (loads, holders): (&Loads, &[Holder]),
+    ) -> Vec<(GroupId, NodeId)> {
+        let (mut targets, mut room) = (Targets::new(state, holders), loads.room(state, now));
+        let (mut copies, mut obstacle) = (Vec::new(), None);
+        for group in state.under_replicated() {
+            let (spare, is_unchecked) = (targets.ranked(group, None), is_stranded(loads, state, now, group));
+            let is_full = |to: &NodeId| matches!(room.check(group, *to), Err(OrderError::Full { .. }));
+            // After a drain that was cancelled early, the node still holds the group.
+            let is_member = |to: NodeId| {
+                state.group(group).zip(state.current(to)).is_some_and(|(record, it)| record.active().counts(it))
+            };
+            let fits = |to: &NodeId| is_unchecked || is_member(*to) || room.check(group, *to).is_ok();
+            if let Some(to) = spare.iter().copied().find(fits) {
+                targets.record(to);
+                room.reserve(group, to);
+                copies.push((group, to));
+            } else if obstacle.is_none() && spare.iter().all(is_full) {
+                let status = RepairStatus::TooFull(group, loads.size_of(group).unwrap_or_default());
+                obstacle = spare.first().map(|&node| Repair { node, status });
+            }
+            if copies.len() == REFILLS_PER_ORDER_MAX {
+                break;
+            }
+        }
+        self.findings.retain(|repair| !matches!(repair.status, RepairStatus::TooFull(..)));
+        self.findings.extend(obstacle);
+        copies
+    }
 }
 
 /// The moves of one step, and what they leave for further ones.
@@ -169,7 +211,7 @@ impl Round<'_> {
         if !has_source(self.state, group) {
             return Err(RepairStatus::TooFewMembers(group));
         }
-        let mut spare = self.targets.ranked(group, from);
+        let mut spare = self.targets.ranked(group, Some(from));
         if spare.is_empty() {
             return Err(RepairStatus::NoSpareNode(group));
         }
@@ -195,11 +237,22 @@ pub(super) fn has_source(state: &State, group: GroupId) -> bool {
             || (live_count >= active.write_quorum && active.leader_replica().is_some_and(is_live)))
 }
 
+/// Whether a group needs another node before its size can be known: without a write quorum it gets no leader to report one, and no
+/// loss can be accepted for it.
+fn is_stranded(loads: &Loads, state: &State, now: Instant, group: GroupId) -> bool {
+    let Some(active) = state.group(group).map(|record| record.active()) else { return false };
+    let live = || state.nodes_of(group).iter().copied().filter(|node| state.live_incarnation(*node).is_some());
+    let is_unreported =
+        || loads.size_of(group).is_none() && live().all(|node| loads.cpu_of(state, now, group, node).is_some());
+    live().count() < active.write_quorum && (!state.is_led(group) || (has_source(state, group) && is_unreported()))
+}
+
 impl fmt::Display for Repair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const KEPT: &str = "its replicas are not replaced";
         const START: &str = "start it or add a node";
-        write!(f, "node {} is down; ", self.node)?;
+        let health = if matches!(self.status, RepairStatus::TooFull(..)) { "is full" } else { "is down" };
+        write!(f, "node {} {health}; ", self.node)?;
         match self.status {
             RepairStatus::Waiting(delay) => {
                 write!(f, "after {} s, spare nodes replace its replicas, if there are any", delay.as_secs())
@@ -218,6 +271,9 @@ impl fmt::Display for Repair {
             }
             RepairStatus::NoRoom(group, bytes) => {
                 write!(f, "{KEPT}: no spare node has {bytes} bytes free for group {group}; {START}")
+            }
+            RepairStatus::TooFull(group, bytes) => {
+                write!(f, "group {group} lacks a replica of {bytes} bytes; raise node.memory_max there or add a node")
             }
         }
     }

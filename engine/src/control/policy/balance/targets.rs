@@ -1,4 +1,4 @@
-//! Ranks the nodes that could take over a replica from a node that is dead or draining.
+//! Ranks the nodes that could take over a replica from a node that is dead or draining, or add one that is missing.
 
 use super::layout::{Holder, crowding};
 use super::{Transfer, group_ids};
@@ -26,12 +26,14 @@ impl<'a> Targets<'a> {
         self.counts.get(&node).copied().unwrap_or_default()
     }
 
-    /// Returns the live nodes that lack a group: first those that spread it best in place of `from`, then those with the fewest groups.
-    pub(super) fn ranked(&self, group: GroupId, from: NodeId) -> Vec<NodeId> {
+    /// Returns the live nodes that lack a group: first those that spread it best, in place of `from` if there is one, then those with the
+    /// fewest groups.
+    pub(super) fn ranked(&self, group: GroupId, from: Option<NodeId>) -> Vec<NodeId> {
         let nodes = self.state.nodes_of(group);
         let spare = self.holders.iter().filter(|holder| holder.takes_replicas && !nodes.contains(&holder.id));
         let mut spare: Vec<NodeId> = spare.map(|holder| holder.id).collect();
-        spare.sort_by_cached_key(|&to| (crowding_after(self.holders, nodes, Transfer { from, to }), self.count(to)));
+        let moved = |to: NodeId| Transfer { from: from.unwrap_or(to), to };
+        spare.sort_by_cached_key(|&to| (crowding_after(self.holders, nodes, moved(to)), self.count(to)));
         spare
     }
 

@@ -380,5 +380,6 @@ fn a_refused_order_names_its_reason_and_changes_nothing() {
 
 mod cutovers;
 mod leaders;
+mod refills;
 mod repairs;
 mod rooms;

@@ -11,7 +11,8 @@ use fastrand::Rng;
 use crate::base::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use crate::base::time::Instant;
 use crate::control::balance::{
-    BalanceSettings, Balancer, Cause, Decision, LeaderPolicy, Order, OrderError, Preference, Transfer,
+    BalanceSettings, Balancer, Cause, Decision, LeaderPolicy, Order, OrderError, Preference, Repair, RepairStatus,
+    Transfer,
 };
 use crate::control::consensus::observe;
 use crate::engine::LoadSample;
@@ -106,7 +107,12 @@ impl Sim {
         let pinned: Vec<GroupId> = core.state.pinned().collect();
         let unpin = (self.is_healed && !pinned.is_empty()).then_some(Order::Unpin(pinned));
         if let Some(order) = unpin.or_else(|| core.balancer.step(&core.state, Instant(self.now))) {
-            self.order(&order);
+            return self.order(&order);
+        }
+        // The final checks need every replica, so the operator overrules a lack of room.
+        let is_full = |repair: &Repair| matches!(repair.status, RepairStatus::TooFull(..));
+        if self.is_healed && core.balancer.repairs().iter().any(is_full) {
+            self.refill();
         }
     }
 
