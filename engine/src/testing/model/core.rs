@@ -159,7 +159,7 @@ impl Core {
             }
             Word::Place(nodes) => Command::Place { group: GROUP, nodes: nodes.clone() },
         };
-        state.apply(&command);
+        state.apply_and_refill(&command);
         // The event journal affects no decision, so dropping it merges equal states.
         state.forget_events();
         state
