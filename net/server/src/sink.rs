@@ -35,7 +35,7 @@ use quorate_engine::sink::{self, Answer, Ask, Guard, Kept, Row};
 use quorate_engine::slots::{SlotMap, SlotRange};
 use quorate_engine::time::Instant;
 
-use crate::config::{DatabaseAddress, SinkSettings};
+use crate::config::{DatabaseAddress, SinkMode, SinkSettings};
 use crate::context::Shared;
 use crate::context::exchange::SinkMessage;
 use crate::context::facts::Facts;
@@ -218,6 +218,8 @@ pub(crate) fn start(
     #[cfg(not(quorate_no_postgres))]
     let tables: Vec<_> = tables.into_iter().filter(|map| !map.is_within(facts.settings.read_only())).collect();
     let refused_maps = RefusedMaps::new(settings.tables.clone(), facts.settings.read_through().to_vec());
+    // Clients wait for this thread in the stricter modes, and for room: a read-through key is evicted only once it is written.
+    let is_awaited = loader.is_some() || settings.mode != SinkMode::Behind || !settings.stricter.is_empty();
     let keeper = Keeper::new(facts, Arc::clone(&shared));
     let keeper = scheduler::spawn("claims", move || keeper.run())?;
     scheduler::spawn("sink", move || {
@@ -232,8 +234,7 @@ pub(crate) fn start(
             claimed: FlatSet::new(),
             verify_at: None,
             refused_maps,
-            // A read-through key can be evicted only once it is written, so clients may be waiting for this thread.
-            will_lower_priority: loader.is_none(),
+            will_lower_priority: !is_awaited,
         };
         match address {
             #[cfg(not(quorate_no_postgres))]

@@ -69,8 +69,8 @@ impl Shape {
         }
         .partitions(4)
         .suspicion("10 s")
-        // These clients resend nothing, and a busy machine needs the time.
-        .set_text("limits", "request_timeout", "5 s")
+        // These clients resend nothing, and beside other tests a node may get a tenth of a processor.
+        .set_text("limits", "request_timeout", "15 s")
     }
 
     /// For a test that picks nodes by their role: with one partition, node 1 leads every key, and nodes 2 and 3 only follow.
@@ -530,11 +530,12 @@ impl Cluster {
                 let first = &reports[0].groups[group];
                 reports.iter().all(|report| {
                     let other = &report.groups[group];
-                    other.digest_index == first.digest_index && other.applied == other.commit
+                    (other.group, other.digest_index, other.applied) == (first.group, first.digest_index, other.commit)
                 })
             };
             // A report lacks the groups of a CPU that has not answered in time.
-            (reports.iter().all(|report| report.groups.len() >= count) && (0..count).all(is_even)).then_some(reports)
+            let is_whole = count > 0 && reports.iter().all(|report| report.groups.len() >= count);
+            (is_whole && (0..count).all(is_even)).then_some(reports)
         });
         for report in &reports {
             for (group, first) in report.groups.iter().zip(&reports[0].groups) {
@@ -651,10 +652,17 @@ impl Daemon {
 
     /// Returns its log, with the lines that it has queued so far.
     pub(crate) fn log(&self) -> String {
-        if let Some(child) = &self.child {
-            let _ = Wait::up_to(DEADLINE).until(|| if is_writing_log(child.pid()) { Err(()) } else { Ok(()) });
-        }
+        // The thread that writes them sleeps once it has written all, and is otherwise runnable or waits for the disk.
+        let is_writing = || self.thread_stat("log").is_some_and(|stat| stat.starts_with(['R', 'D']));
+        let _ = Wait::up_to(DEADLINE).until(|| if is_writing() { Err(()) } else { Ok(()) });
         fs::read_to_string(self.config.with_extension("log")).unwrap_or_default()
+    }
+
+    /// Returns the fields that follow the name in the `stat` file of one of its threads, if that runs.
+    pub(crate) fn thread_stat(&self, name: &str) -> Option<String> {
+        let tasks = fs::read_dir(format!("/proc/{}/task", self.child.as_ref()?.pid())).ok()?.flatten();
+        let mut stats = tasks.filter_map(|task| fs::read_to_string(task.path().join("stat")).ok());
+        stats.find_map(|stat| Some(stat.split_once(&format!("({name}) "))?.1.to_owned()))
     }
 
     /// Returns `VmRSS` or `VmHWM` in bytes. Even the latter can fall, because the kernel records it lazily.
@@ -687,13 +695,6 @@ impl Drop for Daemon {
             assert!(contained <= injected, "a replica of node {} has panicked: {log}", self.id);
         }
     }
-}
-
-/// Whether the thread of a daemon that writes its log is runnable or waits for the disk. It sleeps once it has written all lines.
-fn is_writing_log(pid: u32) -> bool {
-    let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let mut states = tasks.filter_map(|task| fs::read_to_string(task.path().join("stat")).ok());
-    states.any(|state| state.contains("(log) R") || state.contains("(log) D"))
 }
 
 /// Returns the binary, or the build that `QUORATE_DAEMON` names, without any `QUORATE_` variable.
