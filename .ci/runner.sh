@@ -8,6 +8,8 @@ export CARGO_TERM_COLOR=never CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}" CI="${
 export CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_TEST_DEBUG=false
 # What `packages` installs.
 export PATH="$PATH:$builds/tools/bin" NODE_PATH="$builds/node/node_modules" QUORATE_PYTHON="$builds/venv/bin/python"
+# What a step writes there is printed when all have ended, so that their output does not bury the reasons for a failure.
+epilogue="$builds/epilogue.log"
 
 # Writes a shell script into the build directory and prints its path.
 script() {
@@ -36,7 +38,8 @@ run_steps() {
         esac
     done
     # A step that fails leaves no other running.
-    trap wait EXIT
+    trap 'wait; [ ! -e "$epilogue" ] || cat "$epilogue"' EXIT
+    rm -f "$epilogue"
     for together in "${steps[@]}"; do
         printf '\n== %s (%s)\n' "$together" "$(date -u +%H:%M:%S)"
         began=$SECONDS running=()

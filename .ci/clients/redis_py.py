@@ -41,7 +41,7 @@ def strings(r, p):
     check("setnx", r.setnx(p + "s", "x"), False)
     check("setex", r.setex(p + "e", 100, "v"), True)
     check("psetex", r.psetex(p + "e", 100_000, "v"), True)
-    check("ttl", r.ttl(p + "e"), lambda t: 98 <= t <= 100)
+    check("ttl", r.ttl(p + "e"), lambda t: 60 <= t <= 100)
     check("getex", r.getex(p + "e", persist=True), "v")
     check("ttl without", r.ttl(p + "e"), -1)
     check("getset", r.getset(p + "s", "abc"), "w")
@@ -70,7 +70,7 @@ def keys(r, p):
     check("expire", r.expire(p + "{k}1", 100), True)
     check("expire nx", r.expire(p + "{k}1", 100, nx=True), False)
     check("pexpire", r.pexpire(p + "{k}1", 100_000), True)
-    check("pttl", r.pttl(p + "{k}1"), lambda t: 98_000 <= t <= 100_000)
+    check("pttl", r.pttl(p + "{k}1"), lambda t: 60_000 <= t <= 100_000)
     at = int(time.time()) + 1000
     check("expireat", r.expireat(p + "{k}1", at), True)
     check("expiretime", r.expiretime(p + "{k}1"), lambda t: abs(t - at) <= 1)

@@ -20,14 +20,15 @@ second_tier() {
     local targets only_perf status=0
     targets="$(second_tier_targets)"
     build_examples
+    # A sink in `behind` mode runs at nice 19. Beside other tests at nice 0, it would get a hundredth of a processor.
+    renice -n 10 "$BASHPID" >/dev/null
     # The excluded package has a `scenarios` too, which is in the first tier.
     cargo test --workspace --exclude quorate-engine-suite --no-fail-fast $targets | tee "$builds/second-tier.log" || status=1
+    [ $status = 0 ] || grep -A 3 "^thread .* panicked at" "$builds/second-tier.log" | cut -c 1-400 >"$epilogue" || true
     # Unit tests that are slow without optimisation. The engine's take minutes, and are left to `properties`.
     cargo test --workspace --no-fail-fast --test unit_resp --test unit_server -- --ignored --skip a_planted_bug || status=1
     # The harness's unit tests. The other packages are selected only for their features, so that nothing is rebuilt.
     only_perf="$(script only-perf '[ "$CARGO_PKG_NAME" != quorate-perf ] || exec "$@"')"
     cargo test -p quorate-perf -p quorate -p quorate-net-suite --lib --config "target.$host.runner=['$only_perf']" || status=1
-    # The reasons for failed process tests are otherwise far from the end of the output.
-    [ $status = 0 ] || grep -A 4 "^thread .* panicked at" "$builds/second-tier.log" | cut -c 1-400 || true
     return $status
 }

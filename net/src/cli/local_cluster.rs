@@ -639,7 +639,7 @@ fn fetch_node_report(asker: &mut Option<Asker>, address: &str, password: Option<
 }
 
 /// How long nodes may take until they serve. They need some tenths of a second; this is for machines that are busy.
-const READY: Wait = Wait::up_to(Duration::from_secs(20));
+const READY: Wait = Wait::up_to(Duration::from_secs(60));
 /// Timeout of a graceful stop; longer than the request timeout.
 const STOP: Wait = Wait::up_to(Duration::from_secs(7));
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
