@@ -5,7 +5,7 @@
 //! A back-off that is soon needed again lasts longer, so an overloaded cluster does not relapse each time one ends.
 //!
 //! A new core configuration delays heartbeats too, because each voter syncs it to its store before it sends the next one. That
-//! lengthens only the failure detector's timeouts, so the election that follows is no slower.
+//! lengthens the timeouts of the failure detector and the planner, but not those of the election that follows.
 //!
 //! # Time and units
 //! The core node's monotonic clock.
