@@ -50,6 +50,7 @@ use load::Loads;
 use repair::Repairs;
 use room::Room;
 use stability::Stability;
+use targets::Targets;
 
 pub use leaders::{LeaderPolicy, Preference};
 pub use load::{CpuReport, LoadReport};
@@ -112,7 +113,8 @@ pub struct Progress {
     pub planned_count: usize,
     /// The groups that the balancer leaves alone.
     pub pinned: Vec<GroupId>,
-    /// How many other groups are changing their members or write quorum, as after `QUORUM CONFIG` or a restart.
+    /// How many other groups are changing their members or write quorum, as after `QUORUM CONFIG` or a restart, or lack a
+    /// replica that a live node could take.
     #[serde(default)]
     pub reconfiguring_count: usize,
 }
@@ -286,6 +288,10 @@ impl Balancer {
         planned.truncate(PLANNED_SHOWN_MAX);
         let moving = group_ids(state).filter_map(|group| state.move_of(group)).take(PLANNED_SHOWN_MAX).collect();
         let reshaping = state.reshapes().take(PLANNED_SHOWN_MAX).cloned().collect();
+        let targets = Targets::new(state, &holders);
+        let refills = state.under_replicated().filter(|group| !targets.ranked(*group, None).is_empty());
+        let reconfiguring: FlatSet<GroupId> =
+            group_ids(state).filter(|group| state.is_reconfiguring(*group)).chain(refills).collect();
         Progress {
             paused: self.is_paused(state),
             moving,
@@ -293,7 +299,7 @@ impl Balancer {
             planned,
             planned_count,
             pinned: state.pinned().collect(),
-            reconfiguring_count: group_ids(state).filter(|group| state.is_reconfiguring(*group)).count(),
+            reconfiguring_count: reconfiguring.len(),
         }
     }
 

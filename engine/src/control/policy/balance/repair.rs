@@ -144,13 +144,14 @@ impl Repairs {
         let (mut copies, mut obstacle) = (Vec::new(), None);
         for group in state.under_replicated() {
             let (spare, is_unchecked) = (targets.ranked(group, None), is_stranded(loads, state, now, group));
-            let is_full = |to: &NodeId| matches!(room.check(group, *to), Err(OrderError::Full { .. }));
+            let is_full = |to: &NodeId| matches!(room.check_with_margin(group, *to), Err(OrderError::Full { .. }));
             // After a drain that was cancelled early, the node still holds the group.
             let is_member = |to: NodeId| {
                 state.group(group).zip(state.current(to)).is_some_and(|(record, it)| record.active().counts(it))
             };
             let fits = |to: &NodeId| is_unchecked || is_member(*to) || room.check(group, *to).is_ok();
-            if let Some(to) = spare.iter().copied().find(fits) {
+            let nearly_fits = |to: &NodeId| room.check_with_margin(group, *to).is_ok();
+            if let Some(to) = spare.iter().copied().find(fits).or_else(|| spare.iter().copied().find(nearly_fits)) {
                 targets.record(to);
                 room.reserve(group, to);
                 copies.push((group, to));
@@ -244,7 +245,7 @@ fn is_stranded(loads: &Loads, state: &State, now: Instant, group: GroupId) -> bo
     let live = || state.nodes_of(group).iter().copied().filter(|node| state.live_incarnation(*node).is_some());
     let is_unreported =
         || loads.size_of(group).is_none() && live().all(|node| loads.cpu_of(state, now, group, node).is_some());
-    live().count() < active.write_quorum && (!state.is_led(group) || (has_source(state, group) && is_unreported()))
+    live().count() < active.write_quorum && (!state.is_led(group) || is_unreported())
 }
 
 impl fmt::Display for Repair {

@@ -8,7 +8,11 @@ use super::load::{Cpu, Loads};
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::time::Instant;
 use crate::control::state::State;
+use crate::protocol::load::CpuLoad;
 use crate::util::flat::FlatMap;
+
+/// The part of its limit by which a refill may exceed it: as much as a node may in normal operation.
+const MARGIN_DIVISOR: u64 = 8;
 
 pub(super) struct Room<'a> {
     loads: &'a Loads,
@@ -40,6 +44,19 @@ impl<'a> Room<'a> {
 
     /// Checks that each of these groups fits its node, beside the others. The error names the CPU that lacks the most.
     pub(super) fn check_all(&self, copies: &[(GroupId, NodeId)]) -> Result<(), OrderError> {
+        self.check_up_to(copies, |load| load.memory_max)
+    }
+
+    /// As [`Self::check`], with a margin over the limit. Without one, a node of a full cluster could not take back what it has just held.
+    pub(super) fn check_with_margin(&self, group: GroupId, node: NodeId) -> Result<(), OrderError> {
+        self.check_up_to(&[(group, node)], |load| {
+            // A node that is short of resident memory reports its use as its limit, so a margin would grow with each copy.
+            let margin = if load.memory_max == load.used_bytes { 0 } else { load.memory_max / MARGIN_DIVISOR };
+            load.memory_max.saturating_add(margin)
+        })
+    }
+
+    fn check_up_to(&self, copies: &[(GroupId, NodeId)], limit: fn(&CpuLoad) -> u64) -> Result<(), OrderError> {
         let mut demands: FlatMap<Cpu, (u64, u64)> = FlatMap::new();
         for &(group, node) in copies {
             let leader = self.state.group(group).map_or(node, |record| record.active().leader);
@@ -47,7 +64,7 @@ impl<'a> Room<'a> {
             let (cpu, load) =
                 self.loads.cpu_of(self.state, self.now, group, node).ok_or(OrderError::Unreported(node))?;
             let Claims { held, coming } = self.claims.get(&cpu).copied().unwrap_or_default();
-            let free = load.memory_max.saturating_sub(load.used_bytes.max(held)).saturating_sub(coming);
+            let free = limit(load).saturating_sub(load.used_bytes.max(held)).saturating_sub(coming);
             let (_, need) = demands.entry(cpu).or_insert((free, 0));
             *need = need.saturating_add(bytes);
         }

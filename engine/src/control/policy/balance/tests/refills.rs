@@ -82,3 +82,58 @@ fn an_outdated_refill_adds_no_node() {
     cluster.order(&Order::Refill(copies.to_vec())).unwrap();
     assert_eq!(cluster.state.nodes_of(GroupId(0)), [1, 2, 4].map(NodeId));
 }
+
+#[test]
+fn a_group_of_unknown_size_without_a_live_member_is_refilled() {
+    let mut cluster = Cluster::drained();
+    cluster.stop(1);
+    (2..=3).for_each(|node| cluster.start(node, false));
+    let mut balancer = Balancer::default();
+    let report = vec![CpuLoad { sizes: Vec::new(), ..cluster.load_of(NodeId(2)) }];
+    balancer.record_load(cluster.now, cluster.state.current(NodeId(2)).unwrap(), report);
+    let copies = group_ids(&cluster.state).map(|group| (group, NodeId(3))).collect();
+    assert_eq!(balancer.step(&cluster.state, cluster.now), Some(Order::Refill(copies)));
+}
+
+#[test]
+fn a_drain_is_undone_on_equal_nodes_that_are_a_little_over_their_limit() {
+    let mut cluster = Cluster::drained();
+    cluster.memory_max = 4 * GROUP_BYTES - GROUP_BYTES / 10;
+    cluster.start(3, false);
+    cluster.run(2);
+    assert_eq!((cluster.held_by(3), cluster.balancer.repairs().len()), (4, 0));
+}
+
+#[test]
+fn a_refill_exceeds_no_limit_while_another_node_has_room() {
+    let mut cluster = Cluster::drained();
+    cluster.order(&Order::Pause(true)).unwrap();
+    cluster.small = Some((NodeId(3), GROUP_BYTES - 1));
+    (3..=4).for_each(|node| cluster.start(node, false));
+    cluster.run(2);
+    assert_eq!([3, 4].map(|node| cluster.held_by(node)), [0, 4]);
+}
+
+#[test]
+fn a_node_that_is_short_of_resident_memory_gets_no_margin() {
+    let mut cluster = Cluster::drained();
+    cluster.start(3, false);
+    let used_bytes = 100 * GROUP_BYTES;
+    let report = vec![CpuLoad { used_bytes, memory_max: used_bytes, ..cluster.load_of(NodeId(3)) }];
+    cluster.balancer.record_load(cluster.now, cluster.state.current(NodeId(3)).unwrap(), report);
+    assert_eq!(cluster.balancer.refill(&cluster.state, cluster.now), None);
+    let status = RepairStatus::TooFull(GroupId(0), GROUP_BYTES);
+    assert_eq!(cluster.balancer.repairs(), [Repair { node: NodeId(3), status }]);
+}
+
+#[test]
+fn the_plan_counts_the_groups_that_a_live_node_could_refill() {
+    let count = |cluster: &Cluster| cluster.balancer.progress(&cluster.state, cluster.now).reconfiguring_count;
+    let mut cluster = Cluster::drained();
+    cluster.start(4, true);
+    assert_eq!(count(&cluster), 0, "neither a draining node nor a cache takes them");
+    cluster.start(3, false);
+    assert_eq!(count(&cluster), 4);
+    cluster.run(2);
+    assert_eq!(count(&cluster), 0);
+}
