@@ -117,6 +117,16 @@ fn nodes_that_stop_together_do_not_wait_for_each_other() {
 }
 
 #[test]
+fn a_drained_node_that_restarts_is_ready_only_with_its_groups() {
+    let mut cluster = Cluster::start(&Shape::three());
+    assert_eq!(cli(&cluster, 1, "drain 3 --wait").0, 0);
+    terminate(&mut cluster, &[3]);
+    cluster.node_mut(3).start();
+    wait_until_ready(&cluster, 3);
+    assert_eq!(cluster.status(3).groups.iter().filter(|group| group.members.contains(&3)).count(), 4);
+}
+
+#[test]
 fn status_shows_a_drained_node_until_the_drain_is_cancelled() {
     let cluster = Cluster::start(&Shape::three());
     for (flag, state) in [("--wait", "drained"), ("--cancel", "up")] {

@@ -115,7 +115,22 @@ pub(super) fn startup_obstacles(facts: &Facts, shared: &Shared, census: &[Option
     if recorded.zip(own).is_some_and(|(recorded, own)| recorded < own.incarnation) {
         reasons.push("the node has not received its groups yet".to_owned());
     }
+    if facts.settings.node().cache.is_empty() && !shared.exchange.is_draining(facts.node) {
+        reasons.extend(awaited_refills(groups(census)));
+    }
     reasons
+}
+
+/// Counts the groups that need this node as a further replica. After a drain it gets them only some time after it has registered,
+/// and stopping the next node meanwhile would cost them their write quorum.
+fn awaited_refills<'a>(groups: impl Iterator<Item = &'a GroupCensus>) -> Option<String> {
+    let count = groups.filter(|group| group.is_short_elsewhere && !group.is_member).count();
+    (count > 0).then(|| {
+        format!(
+            "groups with too few replicas that the node has yet to copy: {count}; if `quorate status` says that it is full, \
+             raise node.memory_max or add a node"
+        )
+    })
 }
 
 /// Names the running members of this node's groups that it is not connected to. It would need them if the leader stopped next.
@@ -185,5 +200,30 @@ fn why_not(state: Option<GroupState>) -> String {
         Some(GroupState::Waiting { have, need }) => format!("reaches only {have} of the {need} replicas it needs"),
         Some(GroupState::Diverged { .. }) => "has diverged".to_owned(),
         _ => "is not serving yet".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_engine::ids::GroupId;
+
+    use super::*;
+
+    #[test]
+    fn a_node_waits_for_the_groups_that_lack_a_replica_without_it() {
+        let group = |is_short_elsewhere, is_member| GroupCensus {
+            group: GroupId(0),
+            loss_gen: 0,
+            lead: Leadership::Node { leader: NodeId(1), is_reached: true },
+            is_member,
+            is_rejoining: false,
+            is_short_elsewhere,
+            is_led_here: false,
+            other_members: Vec::new(),
+            held: None,
+        };
+        let groups = [group(false, false), group(false, true), group(true, true), group(true, false)];
+        assert_eq!(awaited_refills(groups[..3].iter()), None);
+        assert!(awaited_refills(groups.iter()).unwrap().contains("yet to copy: 1;"));
     }
 }

@@ -511,6 +511,11 @@ impl Exchange {
         self.summary.lock().is_draining(node)
     }
 
+    /// Notes that `node` is not draining, ahead of the event.
+    pub(crate) fn end_drain(&self, node: NodeId) {
+        self.summary.lock().end_drain(node);
+    }
+
     /// Sets the groups that this node declines to lead; a change is sent to the core at once.
     pub(crate) fn decline(&self, groups: Vec<GroupId>) {
         self.declines.set_own(groups.into_iter().collect());

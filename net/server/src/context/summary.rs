@@ -43,7 +43,7 @@ impl EventSummary {
             Event::NodeDown { replica } => self.record(*replica, false),
             Event::TakeoverBegan { reason, .. } => self.takeovers[index_of(*reason)] += 1,
             Event::DrainBegan { node } => drop(self.draining.insert(*node)),
-            Event::DrainEnded { node } | Event::NodeRemoved { node } => drop(self.draining.remove(node)),
+            Event::DrainEnded { node } | Event::NodeRemoved { node } => self.end_drain(*node),
             _ => {}
         }
         if let Some(decision) = Decision::of(&recorded.event) {
@@ -64,6 +64,10 @@ impl EventSummary {
 
     pub(crate) fn forget_core(&mut self) {
         self.has_core = false;
+    }
+
+    pub(crate) fn end_drain(&mut self, node: NodeId) {
+        self.draining.remove(&node);
     }
 
     pub(crate) fn is_draining(&self, node: NodeId) -> bool {

@@ -131,6 +131,8 @@ impl Registration {
         if is_first {
             tracing::info!(node = node.0, incarnation = incarnation.0, "registered with the consistent core");
             (self.replica, self.accepted_log) = (Some(replica), log);
+            // Registering ends a drain. The event that says so comes later, and `/readyz` must not pass meanwhile.
+            env.shared.exchange.end_drain(node);
         }
         is_first
     }

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use quorate_engine::flat::FlatSet;
 use quorate_engine::router::Route;
 
 use super::CpuView;
@@ -30,6 +31,11 @@ pub(crate) fn take(cpu: CpuView<'_>) -> Census {
             update.is_some_and(|update| !update.active.has_node(node) && update.active.members.len() >= replicas);
         let is_rejoining =
             cpu.shard.holds(group) && !is_member && !is_surplus && !cpu.shard.table().is_additional(group);
+        let is_short_elsewhere = update.is_some_and(|update| {
+            let members = update.active.members.iter().map(|member| member.node);
+            let holders = members.chain(update.learners.iter().map(|learner| learner.node));
+            holders.filter(|holder| *holder != node).collect::<FlatSet<_>>().len() < replicas
+        });
         let is_led_here = update.zip(cpu.env.own).is_some_and(|(update, own)| {
             let mut configs = update.pending.iter().map(|change| &change.config).chain([&update.active]);
             configs.any(|config| config.leader_replica() == Some(own))
@@ -44,6 +50,7 @@ pub(crate) fn take(cpu: CpuView<'_>) -> Census {
             lead,
             is_member,
             is_rejoining,
+            is_short_elsewhere,
             is_led_here,
             other_members,
             held,
