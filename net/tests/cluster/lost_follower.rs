@@ -68,7 +68,8 @@ fn writes_continue_without_two_of_five_nodes() {
 
 #[test]
 fn a_paused_follower_blocks_no_write_and_catches_up_from_the_log() {
-    let cluster = Cluster::start(&Shape::leader_and_followers().io(&["mio"; 3]));
+    // A write that waited for the paused node must time out before that node is declared down.
+    let cluster = Cluster::start(&Shape::leader_and_followers().io(&["mio"; 3]).suspicion("1 min"));
     let load = Load::start(cluster.client(1), 0);
     load.advance(2_000);
     pause_and_resume(&cluster, &load, 20_000);
@@ -78,7 +79,8 @@ fn a_paused_follower_blocks_no_write_and_catches_up_from_the_log() {
 
 #[test]
 fn a_follower_that_falls_behind_the_log_gets_a_snapshot() {
-    let cluster = Cluster::start(&super::limits::small());
+    // A write that waited for the paused node must time out before that node is declared down.
+    let cluster = Cluster::start(&super::limits::small().suspicion("1 min"));
     write_of_every_kind(&cluster);
     let load = Load::start(cluster.client(1), 2_000);
     load.advance(500);

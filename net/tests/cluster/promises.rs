@@ -10,7 +10,8 @@ use super::resp::Reply;
 
 #[test]
 fn wait_counts_the_followers_that_hold_the_last_write() {
-    let mut cluster = Cluster::start(&Shape::leader_and_followers());
+    // A request that waited for the paused node must time out before that node is declared down.
+    let mut cluster = Cluster::start(&Shape::leader_and_followers().suspicion("1 min"));
     let mut resp = cluster.connect(1);
     assert_eq!(resp.ask(&["SET", "k", "1"]), Reply::ok());
     assert_eq!(resp.ask(&["WAIT", "2", "60000"]), Reply::Int(2));

@@ -242,7 +242,8 @@ fn idle_workers_share_the_jobs_wherever_they_are_connected() {
 
 #[test]
 fn a_waiter_whose_node_hangs_delays_a_pop_only_for_a_while() {
-    let cluster = Cluster::start(&Shape::leader_and_followers());
+    // The pop must go on without node 3 being declared down.
+    let cluster = Cluster::start(&Shape::leader_and_followers().suspicion("1 min"));
     let mut waiter = wait_at(&cluster.resp(3), "BLPOP q 0", 1);
     cluster.node(3).pause();
     check(&mut cluster.connect(1), &[("RPUSH q x; LPOP q; RPUSH q y", "1 x 1")]);
