@@ -259,8 +259,7 @@ fn a_blocking_pop_logs_nothing_for_an_empty_key() {
         cluster.assert_equal(&ALL);
         cluster.status(1).groups.iter().map(|group| group.commit).sum::<u64>()
     };
-    for node in ALL {
-        let client = &mut cluster.connect(node);
+    let logged_by_pops = |client: &mut Resp| {
         check(client, &[("RPUSH t299 x y; ZADD t200 1 m", "2 1")]);
         let before = entry_count();
         check(
@@ -271,7 +270,12 @@ fn a_blocking_pop_logs_nothing_for_an_empty_key() {
                 (&format!("BLPOP {keys} 0.01; BZPOPMAX z 0.01; BLMOVE l {{l}}2 LEFT LEFT 0.01"), "nil nil nil"),
             ],
         );
-        assert_eq!(entry_count() - before, 3);
+        entry_count() - before
+    };
+    for node in ALL {
+        // Now and then a leader logs an entry of its own. One for an empty key would be in every round.
+        let client = &mut cluster.connect(node);
+        assert_eq!((0..3).map(|_| logged_by_pops(client)).min(), Some(3));
     }
 }
 
