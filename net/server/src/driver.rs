@@ -107,7 +107,7 @@ impl Driver {
                     if clock::now() >= deadline.saturating_add(SINK_GRACE) || !self.cpu.has_sink_backlog() {
                         return;
                     }
-                    // The sink thread may have the lowest priority, and needs the processor now.
+                    // Only the sink is still awaited, and its thread may share this processor.
                     std::thread::sleep(Duration::from_millis(1));
                 }
             }

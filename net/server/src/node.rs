@@ -78,7 +78,7 @@ pub use handle::Handle;
 pub use leadership::Leadership;
 pub use pending::{Pending, Reply};
 
-/// How long a stop waits for the sink to close its file. That thread may have the lowest priority.
+/// How long a stop waits for the sink to close its file.
 const SINK_FILE_GRACE: Duration = Duration::from_secs(10);
 /// How long the admin listener waits after `NODE.STOP` for `quorate stop` to read the outcome.
 const OUTCOME_SHOWN_FOR: Duration = Duration::from_secs(3);

@@ -12,6 +12,9 @@
 //! # Threads
 //! One, another that records accepted claims in the core, and one that loads read-through keys.
 //! CPUs send requests through queues and receive replies in their mailboxes.
+//!
+//! Clients can wait for the writer in every mode, so it keeps the node's priority: with a lower one, other programs on the host
+//! would starve it. Instead, it does not preempt a data thread when it wakes.
 
 mod acceptance;
 mod copies;
@@ -35,7 +38,7 @@ use quorate_engine::sink::{self, Answer, Ask, Guard, Kept, Row};
 use quorate_engine::slots::{SlotMap, SlotRange};
 use quorate_engine::time::Instant;
 
-use crate::config::{DatabaseAddress, SinkMode, SinkSettings};
+use crate::config::{DatabaseAddress, SinkSettings};
 use crate::context::Shared;
 use crate::context::exchange::SinkMessage;
 use crate::context::facts::Facts;
@@ -218,12 +221,11 @@ pub(crate) fn start(
     #[cfg(not(quorate_no_postgres))]
     let tables: Vec<_> = tables.into_iter().filter(|map| !map.is_within(facts.settings.read_only())).collect();
     let refused_maps = RefusedMaps::new(settings.tables.clone(), facts.settings.read_through().to_vec());
-    // Clients wait for this thread in the stricter modes, and for room: a read-through key is evicted only once it is written.
-    let is_awaited = loader.is_some() || settings.mode != SinkMode::Behind || !settings.stricter.is_empty();
     let keeper = Keeper::new(facts, Arc::clone(&shared));
     let keeper = scheduler::spawn("claims", move || keeper.run())?;
     scheduler::spawn("sink", move || {
         let _guard = shared.panic_guard();
+        scheduler::stop_preempting();
         let writer = Writer {
             shared: &shared,
             partitions,
@@ -234,7 +236,6 @@ pub(crate) fn start(
             claimed: FlatSet::new(),
             verify_at: None,
             refused_maps,
-            will_lower_priority: !is_awaited,
         };
         match address {
             #[cfg(not(quorate_no_postgres))]
@@ -246,14 +247,6 @@ pub(crate) fn start(
         // Their own guards have reported any panic.
         loader.into_iter().chain([keeper]).for_each(|thread| _ = thread.join());
     })
-}
-
-/// Gives this thread the lowest priority. With few processors it would otherwise delay traffic between nodes.
-fn lower_priority() {
-    // Counted by thread on Linux.
-    if let Err(error) = rustix::process::nice(19) {
-        tracing::warn!(%error, "cannot lower the priority of the sink thread; it may delay requests");
-    }
 }
 
 struct Writer<'a> {
@@ -269,8 +262,6 @@ struct Writer<'a> {
     /// When to read the marks back; `None` before the first connection.
     verify_at: Option<Instant>,
     refused_maps: RefusedMaps,
-    /// Whether the thread yields to the others after its first batch. Clients wait for the claims before that.
-    will_lower_priority: bool,
 }
 
 impl Writer<'_> {
@@ -427,9 +418,6 @@ impl Writer<'_> {
     }
 
     fn complete(&mut self, requests: &[Request], done: Done) {
-        if done.answers.contains(&Answer::Written) && core::mem::take(&mut self.will_lower_priority) {
-            lower_priority();
-        }
         // Claims can succeed while every write fails, so they do not end the backoff.
         let written = requests.iter().zip(&done.answers).filter(|(_, answer)| **answer == Answer::Written);
         let rows = done.rows + written.map(|(request, _)| report_audit(&request.guard)).sum::<u64>();

@@ -211,7 +211,7 @@ fn store(client: &mut Resp, key: &str) {
 
 #[test]
 fn every_node_serves_every_command_family_a_backup_and_a_sink() {
-    // The sink thread has the lowest priority, so on a busy machine a write waits long for it.
+    // On a busy machine, a write waits long for the database.
     let shape = Shape::five().patient();
     let cluster = Cluster::start(&shape.set_text("sink", "database", "redb"));
     for (node, key) in (1..=5).flat_map(|node| (0..4).map(move |key| (node, format!("{node}.{key}")))) {

@@ -111,7 +111,7 @@ fn large_writes_reach_postgres_in_every_mode() {
 fn write_beside_a_sink(database: &Database, mode: &'static str) {
     let cluster = start(with_sink(Shape::three().small_log(), &database.address()).set_text("sink", "mode", mode));
     let (mut client, keys) = (cluster.connect(2), names("{t}", 1_000));
-    // Each query starts a server process, so polling with queries would starve the sink thread, which has the lowest priority.
+    // Each query starts a server process, so polling with queries would slow the sink down.
     let is_writing = || mode == "behind" && ALL.iter().any(|node| !items(status(&cluster, *node, "behind")).is_empty());
     let wait_for_rows = |letter: &str| {
         let query = format!("SELECT count(*) FROM quorate.keys WHERE value = repeat('{letter}', 5000)");

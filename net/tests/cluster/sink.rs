@@ -36,7 +36,7 @@ const ALL: [u16; 3] = [1, 2, 3];
 const RECONNECT: &str =
     "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE application_name = 'quorate'";
 
-/// Adds a database, and a long timeout: in `behind` mode the sink thread has the lowest priority, so on a busy machine it is slow.
+/// Adds a database, and a long timeout, because a database is slow on a busy machine.
 pub(crate) fn with_sink(shape: Shape, address: &str) -> Shape {
     shape.set_text("sink", "database", address).patient()
 }
@@ -140,17 +140,18 @@ fn writes_reach_postgres_in_every_mode() {
 }
 
 #[test]
-fn the_sink_thread_keeps_its_priority_if_writes_wait_for_it() {
-    for (key, value, is_lowered) in [("mode", "'behind'", true), ("mode", "'group'", false), ("sync", "['a*']", false)]
-    {
-        let cluster = Cluster::start(&alone("redb").set("sink", key, value));
+fn the_sink_thread_keeps_its_priority_and_preempts_no_other() {
+    const SCHED_BATCH: i32 = 3;
+    for mode in ["behind", "group"] {
+        let cluster = Cluster::start(&alone("redb").set_text("sink", "mode", mode));
         wait_for_reply(&mut cluster.connect(1), "SET k v ACK SINK", &Reply::ok());
-        let niceness = |thread: &str| -> i32 {
+        // The fields are numbered as in proc_pid_stat(5).
+        let field = |thread: &str, number: usize| -> i32 {
             let stat = cluster.node(1).thread_stat(thread).expect("the thread runs");
-            stat.split(' ').nth(16).and_then(|field| field.parse().ok()).expect("the 19th field of proc_pid_stat(5)")
+            stat.split(' ').nth(number - 3).and_then(|field| field.parse().ok()).expect("a number")
         };
-        let expected = if is_lowered { 19 } else { niceness("control") };
-        assert_eq!(niceness("sink"), expected, "{key} = {value}");
+        let (niceness, policy) = (field("sink", 19), field("sink", 41));
+        assert_eq!((niceness, policy), (field("control", 19), SCHED_BATCH), "{mode}");
     }
 }
 
