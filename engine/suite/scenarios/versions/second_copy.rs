@@ -45,6 +45,37 @@ fn an_acknowledged_write_survives_the_loss_of_its_node() {
     assert_eq!(value(&mut nodes, A).as_deref(), Some("7"));
 }
 
+/// The leader has never heard of the write, and its origin returns without memory, disk or ring.
+#[test]
+fn the_second_copy_alone_saves_a_write_that_is_in_no_log() {
+    let mut nodes = start();
+    nodes.isolate(A);
+    nodes.call(B, &Request::delta(KEY, 7, Acknowledge::default())).unwrap();
+    assert_eq!([A, C].map(|node| value(&mut nodes, node)), [None, Some("7".into())]);
+    nodes.heal();
+    nodes.restart(B);
+    nodes.run_for(1_000);
+    drain(&mut nodes);
+    assert!(NODES.iter().all(|node| value(&mut nodes, *node).as_deref() == Some("7")));
+}
+
+/// No follower has the log entry of the write when the leader is lost with all that it stores.
+#[test]
+fn a_leader_waits_for_a_second_copy_that_outlives_it() {
+    let mut nodes = start();
+    let token = submit(&mut nodes, A);
+    assert!(!is_acknowledged(&mut nodes, token));
+    gossip(&mut nodes, 1);
+    assert!(is_acknowledged(&mut nodes, token));
+    nodes.crash(A);
+    nodes.cluster().take_over(GROUP, B);
+    nodes.run_for(500);
+    nodes.restart(A);
+    nodes.run_for(100);
+    drain(&mut nodes);
+    assert!(NODES.iter().all(|node| value(&mut nodes, *node).as_deref() == Some("1")));
+}
+
 #[test]
 fn any_replica_can_hold_the_second_copy() {
     let mut nodes = start();
