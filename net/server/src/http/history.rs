@@ -5,7 +5,7 @@
 //!
 //! # Bounds
 //! [`BYTES_MAX`], or as little as an eighth of it under a low `node.resident_max`, but always one page. The oldest entries are
-//! discarded, whoever has yet to read them.
+//! evicted, even if unread.
 
 use std::collections::VecDeque;
 
