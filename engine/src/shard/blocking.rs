@@ -35,7 +35,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::failures::is_panic;
+use super::failures::{is_panic, stopping};
 use super::router::{Effect, Task};
 use super::{Code, Failed, Host, Position, Response};
 use crate::base::ids::{LogIndex, NodeId, Slot};
@@ -261,9 +261,8 @@ impl<O: Copy> Blocking<O> {
 
     /// Refuses the waiters without an attempt.
     pub(super) fn stop(&mut self, host: &mut impl Host<O>) {
-        let failed = Failed::refused(Code::Stopping, "UNAVAILABLE this node is shutting down; connect to another node");
         while let Some(&(_, number)) = self.deadlines.first() {
-            self.finish(host, number, &failed.clone().into());
+            self.finish(host, number, &stopping().into());
         }
     }
 

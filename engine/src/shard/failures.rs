@@ -35,12 +35,18 @@ pub(super) fn explain(
             );
             Failed::refused(Code::Unavailable, text).with([1, 0])
         }
+        Failure::Stopping => stopping(),
         Failure::Unfinished => Failed::unknown(
             Code::LeaderLost,
             format!("UNKNOWN group {group} lost its leader, and no successor took the write; it may have taken effect"),
         ),
         Failure::Unanswered(executor) => unanswered(own.node, executor, effect, group),
     }
+}
+
+/// Returns the error for a blocked request at a node that stops.
+pub(super) fn stopping() -> Failed {
+    Failed::refused(Code::Stopping, "UNAVAILABLE this node is shutting down; connect to another node")
 }
 
 /// Returns the error for a request for a group whose leader cannot be reached, or that has none.

@@ -141,6 +141,8 @@ pub enum Failure {
     Refused,
     /// This former leader refused it, and no successor appeared in time.
     NoSuccessor(NodeId),
+    /// It may block, and this node is stopping.
+    Stopping,
     /// Its executor did not answer.
     Unanswered(Executor),
     /// Its leader did not answer, and it could not be sent again. An accepted loss may bring the first attempt back.
@@ -504,10 +506,19 @@ impl<O: Copy> Router<O> {
         tokens.into_iter().filter_map(|token| Some((token, self.requests.take(token)?))).collect()
     }
 
-    /// Gives up on the remote requests that would delay a shutdown. Returns them to be ended.
+    /// Gives up on the blocking requests that are remote or parked, which would delay a shutdown. Returns them to be ended.
+    ///
+    /// Those that a stopping leader has refused are parked too, and would otherwise be sent to it again and again.
     pub fn cancel_blocking(&mut self) -> Vec<(InFlight<O>, Failure)> {
-        let blocking = self.requests.take_blocking().into_iter();
-        blocking.map(|request| (request, Failure::Unanswered(request.executor))).collect()
+        let remote = self.requests.take_blocking().into_iter();
+        let remote = remote.map(|request| (request, Failure::Unanswered(request.executor)));
+        let parked = self.parked.take_blocking().into_iter().chain(self.held.take_blocking()).map(|parked| {
+            let task = parked.task.task();
+            let request =
+                InFlight { origin: parked.origin, executor: Executor::Here, effect: task.effect(), group: task.group };
+            (request, if task.resent_in.is_some() { Failure::Unfinished } else { Failure::Stopping })
+        });
+        remote.chain(parked).collect()
     }
 
     /// A forwarded read waits for the next leader. A write may have been appended, so it is in doubt or ends (R2).

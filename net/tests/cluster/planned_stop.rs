@@ -6,6 +6,7 @@ use nix::sys::signal::Signal;
 
 use crate::admin::{get, wait_until_ready};
 use crate::daemons::{Cluster, Shape, until};
+use crate::leases::granted;
 use crate::operator::wait_for_log;
 use crate::rebalancing::with_long_handovers;
 use crate::resp::{Closed, Reply, Resp};
@@ -147,9 +148,7 @@ fn a_pipeline_is_answered_in_full_or_not_executed() {
 #[test]
 fn a_single_node_has_no_grace_period_but_finishes_transactions_and_blocking_commands() {
     without_stall(|| {
-        // The exit can take a request timeout, because of the blocked pops.
-        let shape = Shape::one().set_text("limits", "request_timeout", "5 s");
-        let mut cluster = Cluster::start(&shape.set_text("node", "stop_grace", "3600 s"));
+        let mut cluster = Cluster::start(&Shape::one().set_text("node", "stop_grace", "3600 s"));
         let (mut idle, mut open, mut blocked) = (cluster_client(&cluster, 1), cluster.connect(1), cluster.connect(1));
         assert_eq!(open.ask(&["MULTI"]), Reply::ok());
         assert_eq!(open.ask(&["INCR", "n"]), Reply::Word("QUEUED".into()));
@@ -176,6 +175,27 @@ fn a_single_node_has_no_grace_period_but_finishes_transactions_and_blocking_comm
         assert!(cluster.node_mut(1).end().success());
         Ok(())
     });
+}
+
+#[test]
+fn blocked_requests_do_not_delay_the_exit_of_their_leader() {
+    // The wait for the exit ends long before this timeout.
+    let mut cluster = Cluster::start(&Shape::one().set_text("limits", "request_timeout", "10 min"));
+    let mut holder = cluster.connect(1);
+    granted(&holder.ask(&["LEASE.GRANT", "lock", "A", "PX", "600000"]));
+    let [popper, mut waiter] = ["BLPOP jobs 0", "LEASE.GRANT lock B PX 1000 WAIT 600000"].map(|line| {
+        let mut client = cluster.connect(1);
+        // Both arrive in one packet, so the node reads the second before it answers the first.
+        client.send_bytes(format!("CLIENT SETNAME blocked\r\n{line}\r\n").as_bytes());
+        assert_eq!(client.receive(), Reply::ok());
+        client
+    });
+    // The pop has found nothing, and waits, once this write has followed it through the log.
+    assert_eq!(holder.ask(&["SET", "{jobs}after", "1"]), Reply::ok());
+    drop(popper);
+    terminate(&mut cluster, &[1]);
+    let refusal = waiter.receive();
+    assert!(refusal.is_error("UNAVAILABLE"), "{refusal:?}");
 }
 
 #[test]

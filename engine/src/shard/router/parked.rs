@@ -100,6 +100,22 @@ impl<O> Parked<O> {
         self.bytes -= parked.len_bytes();
         Some(parked)
     }
+
+    /// Takes the requests that may block. Cost: one pass over all requests.
+    pub(super) fn take_blocking(&mut self) -> Vec<ParkedTask<O>> {
+        let may_block = |parked: &ParkedTask<O>| parked.task.task().command.patience_ns() > 0;
+        let mut taken = Vec::new();
+        self.groups.retain(|_, queue| {
+            if queue.iter().any(may_block) {
+                let (blocking, others): (VecDeque<_>, _) = core::mem::take(queue).into_iter().partition(may_block);
+                taken.extend(blocking);
+                *queue = others;
+            }
+            !queue.is_empty()
+        });
+        self.bytes -= taken.iter().map(ParkedTask::len_bytes).sum::<usize>();
+        taken
+    }
 }
 
 #[cfg(test)]
