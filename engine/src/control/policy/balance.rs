@@ -129,7 +129,8 @@ pub struct Balancer {
     repairs: Repairs,
     admission: Admission,
     reach: Reach,
-    /// The groups that nodes cannot lead. A move there would fail, and lengthen the node's back-off beyond its recovery.
+    /// The groups that nodes cannot lead, or that the planner would not hand over to them. A move there would fail, and lengthen
+    /// the node's back-off beyond its recovery.
     declined: FlatSet<(NodeId, GroupId)>,
     step_at: Instant,
     /// The index of the core's next event when no move could begin, and when to plan again if it is still the same. Every change
@@ -156,7 +157,7 @@ impl Balancer {
         if now < self.step_at {
             return;
         }
-        self.declined = detector.declined().collect();
+        self.declined = detector.declined().chain(planner.backed_off(now)).collect();
         let reach = planner.reach(state, now);
         if reach != self.reach {
             self.reach = reach;
@@ -210,7 +211,7 @@ impl Balancer {
             }
             if decisions.is_empty() && self.stability.are_leaders_settled(now) {
                 let holders = self.holders(state, now);
-                decisions = self.loads.relieve(&settings, now, state, (&holders, &self.reach));
+                decisions = self.loads.relieve(&settings, now, state, (&holders, &self.reach, &self.declined));
             }
             decisions.retain(|it| it.step.replica.is_none() || may_move_replica(state, it.step.group));
         }

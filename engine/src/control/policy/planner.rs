@@ -33,6 +33,7 @@
 //! A `window` bounds the changes in flight. Groups without a healthy leader go first, and of those the ones that changed longest ago.
 //! A change gives up its slot after the undoubled patience, so that groups which cannot recover do not block those which can.
 
+mod backoffs;
 mod links;
 mod reports;
 mod window;
@@ -40,6 +41,7 @@ mod window;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use self::backoffs::{Backoffs, Failure};
 use self::links::Handicap;
 use self::reports::{Evidence, QuorumReports};
 use self::window::Window;
@@ -68,8 +70,7 @@ pub struct Planner {
     seen: IdMap<GroupId, Seen>,
     /// What was asked last for each group, and by whom.
     asked: IdMap<GroupId, (ReplicaId, Ask)>,
-    /// Who could not take over a group, as it lacked what has left the logs, or was too slow.
-    behind: FlatMap<(GroupId, NodeId), Behind>,
+    backoffs: Backoffs,
     /// Until when no member of a group is removed, after a takeover.
     lingers_until: FlatMap<GroupId, Instant>,
     /// When it last saw the cluster without groups.
@@ -77,18 +78,6 @@ pub struct Planner {
     network: Network,
     reports: QuorumReports,
 }
-
-/// Backoff for a lagging member. It needs a full snapshot, which each takeover attempt would interrupt.
-#[derive(Clone, Copy, Debug)]
-struct Behind {
-    /// No healthy leader hands over to it before this time.
-    until: Instant,
-    /// How often it was behind.
-    count: u32,
-}
-
-/// How long a member is left to copy what it lacks after it was behind for the first time; twice as long each time after that.
-const COPYING: Duration = Duration::from_secs(2);
 
 /// How long a former leader stays a member. It answers its last writes when it applies them, and nodes that hear of the takeover
 /// and of its removal together take it for failed.
@@ -144,7 +133,7 @@ impl Planner {
             timeout,
             seen: IdMap::new(),
             asked: IdMap::new(),
-            behind: FlatMap::new(),
+            backoffs: Backoffs::default(),
             lingers_until: FlatMap::new(),
             unformed_at: None,
             network: Network::default(),
@@ -174,6 +163,11 @@ impl Planner {
 
     pub(in crate::control) fn reach(&self, state: &State, now: Instant) -> Reach {
         self.network.reach(state, now)
+    }
+
+    /// Iterates over the nodes that are not handed a group for now, because they have failed to take it over.
+    pub(in crate::control) fn backed_off(&self, now: Instant) -> impl Iterator<Item = (NodeId, GroupId)> {
+        self.backoffs.running(now)
     }
 
     /// Records that the change to `epoch` waits only for the core to activate it, so that it is not late.
@@ -227,6 +221,7 @@ impl Planner {
         if !state.is_formed() {
             self.unformed_at = Some(now);
         }
+        self.backoffs.prune(state);
         let mut wanted = self.wanted(state, detector, now);
         let mut window = Window::new(state.groups().len());
         let timeout = self.timeout(detector);
@@ -267,9 +262,8 @@ impl Planner {
         for record in state.groups() {
             let group = record.active().group;
             let asked = self.asked.remove(&group);
-            self.behind.remove(&(group, record.active().leader));
             if let Some((from, Ask::HandOver { .. })) = asked {
-                self.note_behind(group, from.node, now);
+                self.backoffs.record(group, from.node, Failure::Behind, now);
             }
             if record.is_uncertain() && record.pending().is_none() {
                 continue;
@@ -291,7 +285,7 @@ impl Planner {
             if is_stuck && !reach.is_uniform() {
                 self.note_failed_takeover(record, now);
             }
-            let is_behind = |node: NodeId| self.is_behind(group, node, now);
+            let is_behind = |node: NodeId| self.backoffs.is_running(group, node, now);
             let leader = record.active().leader_replica();
             let has_healthy_leader = leader.is_some_and(|leader| is_well(leader) && !is_unable(leader));
             let has_quorum = |replica: ReplicaId| !detector.is_unable(replica, group, &BTreeMap::new());
@@ -378,18 +372,10 @@ impl Planner {
         self.timeout.saturating_mul(detector.backoff())
     }
 
-    fn note_behind(&mut self, group: GroupId, node: NodeId, now: Instant) {
-        let behind = self.behind.entry((group, node)).or_insert(Behind { until: now, count: 0 });
-        behind.until = now.saturating_add(COPYING.saturating_mul(1 << behind.count.min(DOUBLINGS_MAX)));
-        behind.count += 1;
-    }
-
     /// Backs off from the candidate of a takeover that is about to be superseded.
     fn note_failed_takeover(&mut self, record: &Record, now: Instant) {
-        if let Some(Change { config, kind: ChangeKind::Takeover }) = record.pending()
-            && !self.is_behind(config.group, config.leader, now)
-        {
-            self.note_behind(config.group, config.leader, now);
+        if let Some(Change { config, kind: ChangeKind::Takeover }) = record.pending() {
+            self.backoffs.record(config.group, config.leader, Failure::Late, now);
         }
     }
 
@@ -400,10 +386,6 @@ impl Planner {
             self.lingers_until.insert(group, now.saturating_add(LINGER));
         }
         self.lingers_until.get(&group).is_some_and(|until| now < *until)
-    }
-
-    fn is_behind(&self, group: GroupId, node: NodeId, now: Instant) -> bool {
-        self.behind.get(&(group, node)).is_some_and(|behind| now < behind.until)
     }
 
     fn record_quorum_report(&mut self, record: &Record, detector: &Detector) {

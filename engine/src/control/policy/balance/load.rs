@@ -23,7 +23,7 @@ use crate::base::time::Instant;
 use crate::control::policy::network::Reach;
 use crate::control::state::State;
 use crate::protocol::load::{CpuLoad, GroupLoad};
-use crate::util::flat::FlatMap;
+use crate::util::flat::{FlatMap, FlatSet};
 
 /// Fewer samples say too little about where the load of a part is.
 const PART_SAMPLES_MIN: usize = 8;
@@ -197,15 +197,15 @@ impl Loads {
         settings: &BalanceSettings,
         now: Instant,
         state: &State,
-        (holders, reach): (&[Holder], &Reach),
+        (holders, reach, declined): (&[Holder], &Reach, &FlatSet<(NodeId, GroupId)>),
     ) -> Vec<Decision> {
         self.cools_until.retain(|_, until| now < *until);
         self.sizes.retain(|group, _| state.group(*group).is_some());
         let overloaded = self.overloaded_since.iter().filter(|(_, since)| now.since(**since) >= settings.settle);
         let relief = |cpu: Cpu| {
             let load = self.fresh(state, now, cpu.0)?.get(cpu.1)?;
-            let relief =
-                Relief { loads: self, state, holders, reach, now, capacity: capacity_of(settings), node: cpu.0, load };
+            let capacity = capacity_of(settings);
+            let relief = Relief { loads: self, state, holders, reach, declined, now, capacity, node: cpu.0, load };
             let moves = relief.moves(false).or_else(|| relief.moves(true));
             Some((
                 cpu,
@@ -233,6 +233,8 @@ struct Relief<'a> {
     state: &'a State,
     holders: &'a [Holder],
     reach: &'a Reach,
+    /// The groups that nodes cannot lead.
+    declined: &'a FlatSet<(NodeId, GroupId)>,
     now: Instant,
     capacity: u64,
     node: NodeId,
@@ -286,7 +288,8 @@ impl Relief<'_> {
     fn option(&self, of: &GroupLoad, to: &Holder, room: Option<&Room<'_>>) -> Option<(Move, u64)> {
         let (group, transfer) = (of.group, Transfer { from: self.node, to: to.id });
         let (nodes, leads) = (self.state.nodes_of(group), self.state.group(group)?.active().leader == self.node);
-        if to.id == self.node || !nodes.contains(&self.node) || (leads && !to.takes_leaders) {
+        let may_lead = to.takes_leaders && !self.declined.contains(&(to.id, group));
+        if to.id == self.node || !nodes.contains(&self.node) || (leads && !may_lead) {
             return None;
         }
         let own_rank = rank(self.holders, self.node);

@@ -271,7 +271,7 @@ fn a_replica_moves_if_every_member_is_busy() {
         &BalanceSettings::default(),
         cluster.now,
         &cluster.state,
-        (&holders, &Reach::default()),
+        (&holders, &Reach::default(), &FlatSet::new()),
     );
     let moved = Some(Transfer { from: NodeId(1), to: NodeId(4) });
     assert_eq!(decisions.iter().map(|it| (it.step.replica, it.step.leader)).collect::<Vec<_>>(), [(moved, moved)]);
@@ -316,6 +316,28 @@ fn a_node_gets_no_leaders_while_it_declines_them_and_its_share_soon_after() {
     cluster.unable = None;
     cluster.run(3);
     assert_eq!(cluster.counts()[0], [2, 2, 2]);
+}
+
+#[test]
+fn a_member_gets_no_leadership_while_the_planner_backs_off_from_it() {
+    let mut cluster = Cluster::of_three(1);
+    let (group, to) = (GroupId(0), NodeId(2));
+    let ask = Ask::HandOver { epoch: cluster.state.group(group).unwrap().active().epoch, to: NodeId(1) };
+    cluster.planner.insert(Planner::new(TICK)).note(cluster.state.current(to).unwrap(), group, ask);
+    assert_eq!(cluster.run(1), []);
+    cluster.balancer.configure_leaders(LeaderPolicy { preferences: vec![Preference::Node(to)], follow_rate_min: None });
+    assert_eq!(cluster.run(1), [], "the back-off lasts two seconds");
+    assert_eq!(cluster.run(3).iter().map(|it| it.cause).collect::<Vec<_>>(), [Cause::Placement]);
+    assert_eq!(cluster.state.group(group).unwrap().active().leader, to);
+}
+
+#[test]
+fn load_moves_no_leadership_to_a_member_that_declines_it() {
+    let mut cluster = Cluster::of_three(6);
+    (cluster.demand, cluster.unable) = (vec![480, 0, 0, 480, 0, 0], Some(NodeId(2)));
+    let decisions = cluster.run(10);
+    let relief = decisions.iter().filter(|it| it.cause == Cause::Load);
+    assert_eq!(relief.filter_map(|it| Some(it.step.leader?.to)).collect::<Vec<_>>(), [NodeId(3)], "{decisions:?}");
 }
 
 #[test]

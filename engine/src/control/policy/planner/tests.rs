@@ -283,6 +283,37 @@ fn who_is_behind_is_left_to_copy_before_it_is_to_lead_again() {
     assert_eq!(pauses, [100, 2_000, 4_000]);
 }
 
+impl Stage {
+    /// Has node 2 report, once a millisecond, that it cannot fetch the log of node 1.
+    fn report_behind(&mut self, count: usize) {
+        for _ in 0..count {
+            let ask = Ask::HandOver { epoch: self.epoch(), to: NodeId(1) };
+            self.planner.note(self.replica(2), G, ask);
+            self.pass(1, &[1, 2, 3]);
+        }
+    }
+}
+
+#[test]
+fn a_repeated_request_for_a_handover_does_not_double_the_back_off() {
+    let mut stage = Stage::new();
+    stage.report_behind(5);
+    stage.place(&[2]);
+    assert_eq!(stage.pass(1_900, &[1, 2, 3]), None);
+    assert_eq!(stage.pass(100, &[1, 2, 3]).map(|planned| planned.leader), Some(NodeId(2)));
+}
+
+#[test]
+fn a_member_that_was_behind_may_lead_once_it_has_caught_up_as_a_learner() {
+    let mut stage = Stage::new();
+    stage.report_behind(1);
+    stage.start(2);
+    stage.pass(1, &[1, 2, 3]);
+    stage.promote(2, &[1, 2, 3]);
+    stage.place(&[2]);
+    assert_eq!(stage.pass(1, &[1, 2, 3]).map(|planned| planned.leader), Some(NodeId(2)));
+}
+
 /// No node can say which of the two is right.
 #[test]
 fn of_two_clocks_that_differ_the_leader_goes_on() {
