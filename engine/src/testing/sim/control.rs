@@ -451,8 +451,8 @@ impl Sim {
         }
     }
 
-    /// Refills under-replicated groups as if every node had room.
-    pub(super) fn refill(&mut self) {
+    /// Refills under-replicated groups as if every node had room, in a plan without the balancer.
+    fn refill(&mut self) {
         for command in self.core.as_ref().map(|core| core.state.refills()).unwrap_or_default() {
             self.decide(&command);
         }

@@ -109,11 +109,35 @@ impl Sim {
         if let Some(order) = unpin.or_else(|| core.balancer.step(&core.state, Instant(self.now))) {
             return self.order(&order);
         }
-        // The final checks need every replica, so the operator overrules a lack of room.
-        let is_full = |repair: &Repair| matches!(repair.status, RepairStatus::TooFull(..));
-        if self.is_healed && core.balancer.repairs().iter().any(is_full) {
-            self.refill();
+        let refusal = core.balancer.repairs().iter().find_map(|&Repair { node, status }| {
+            if let RepairStatus::TooFull(group, _) = status { Some((group, node)) } else { None }
+        });
+        // The final checks need every replica, so the operator overrules a true lack of room. A wrong refusal stays, and fails them.
+        if let Some((group, node)) = refusal
+            && self.is_healed
+            && !self.has_room_for(group)
+        {
+            self.order(&Order::Refill(vec![(group, node)]));
         }
+    }
+
+    /// Whether a group surely fits a further node, by what the engines hold now and not by what the balancer has heard.
+    fn has_room_for(&mut self, group: GroupId) -> bool {
+        let groups: Vec<GroupId> = self.groups().collect();
+        let mut loads = Vec::new();
+        for (id, node) in &mut self.nodes {
+            let Some(engine) = node.engine_mut() else { continue };
+            let mut sample = LoadSample::default();
+            engine.sample_load(Duration::ZERO, Duration::ZERO, &mut sample);
+            loads.push((*id, sample.summarize()));
+        }
+        let sizes = || loads.iter().flat_map(|(_, load)| &load.sizes);
+        let size_of = |group: GroupId| sizes().find(|(led, _)| *led == group).map(|(_, bytes)| *bytes);
+        loads.iter().filter(|(node, _)| !self.is_holder(*node, group)).any(|(node, load)| {
+            let assigned = groups.iter().copied().filter(|other| self.is_holder(*node, *other));
+            let held: Option<u64> = assigned.map(size_of).sum();
+            held.zip(size_of(group)).is_some_and(|(held, need)| held.max(load.used_bytes) + need <= load.memory_max)
+        })
     }
 
     /// An operator orders a move, which may be invalid, or the core changes its leader.
