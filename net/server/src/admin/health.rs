@@ -116,15 +116,23 @@ pub(super) fn startup_obstacles(facts: &Facts, shared: &Shared, census: &[Option
         reasons.push("the node has not received its groups yet".to_owned());
     }
     if facts.settings.node().cache.is_empty() && !shared.exchange.is_draining(facts.node) {
-        reasons.extend(awaited_refills(groups(census)));
+        let mut dead = shared.exchange.dead_nodes();
+        dead.retain(|node| *node != facts.node);
+        reasons.extend(awaited_refills(groups(census), &dead));
     }
     reasons
 }
 
 /// Counts the groups that need this node as a further replica. After a drain it gets them only some time after it has registered,
 /// and stopping the next node meanwhile would cost them their write quorum.
-fn awaited_refills<'a>(groups: impl Iterator<Item = &'a GroupCensus>) -> Option<String> {
-    let count = groups.filter(|group| group.is_short_elsewhere && !group.is_member).count();
+///
+/// A node that is `dead` keeps its place in its groups until it restarts or is replaced, so its vacancies are not for this node.
+fn awaited_refills<'a>(groups: impl Iterator<Item = &'a GroupCensus>, dead: &[NodeId]) -> Option<String> {
+    let is_awaited = |group: &&GroupCensus| {
+        let is_dropped = |node: &&NodeId| group.other_members.iter().all(|member| member.replica.node != **node);
+        !group.is_member && group.vacancy_count > dead.iter().filter(is_dropped).count()
+    };
+    let count = groups.filter(is_awaited).count();
     (count > 0).then(|| {
         format!(
             "groups with too few replicas that the node has yet to copy: {count}; if `quorate status` says that it is full, \
@@ -205,25 +213,39 @@ fn why_not(state: Option<GroupState>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_engine::ids::GroupId;
+    use quorate_engine::ids::{GroupId, Incarnation};
 
     use super::*;
+    use crate::context::census::OtherMember;
+
+    fn group(vacancy_count: usize, is_member: bool) -> GroupCensus {
+        let leader = ReplicaId { node: NodeId(1), incarnation: Incarnation(1) };
+        GroupCensus {
+            group: GroupId(0),
+            loss_gen: 0,
+            lead: Leadership::Node { leader: leader.node, is_reached: true },
+            is_member,
+            is_rejoining: false,
+            vacancy_count,
+            is_led_here: false,
+            other_members: vec![OtherMember { replica: leader, is_connected: true }],
+            held: None,
+        }
+    }
 
     #[test]
     fn a_node_waits_for_the_groups_that_lack_a_replica_without_it() {
-        let group = |is_short_elsewhere, is_member| GroupCensus {
-            group: GroupId(0),
-            loss_gen: 0,
-            lead: Leadership::Node { leader: NodeId(1), is_reached: true },
-            is_member,
-            is_rejoining: false,
-            is_short_elsewhere,
-            is_led_here: false,
-            other_members: Vec::new(),
-            held: None,
-        };
-        let groups = [group(false, false), group(false, true), group(true, true), group(true, false)];
-        assert_eq!(awaited_refills(groups[..3].iter()), None);
-        assert!(awaited_refills(groups.iter()).unwrap().contains("yet to copy: 1;"));
+        let groups = [group(0, false), group(0, true), group(1, true), group(1, false)];
+        assert_eq!(awaited_refills(groups[..3].iter(), &[]), None);
+        assert!(awaited_refills(groups.iter(), &[]).unwrap().contains("yet to copy: 1;"));
+    }
+
+    #[test]
+    fn a_node_does_not_wait_for_the_place_of_one_that_was_declared_dead() {
+        let waits =
+            |vacancy_count, dead| awaited_refills([group(vacancy_count, false)].iter(), &[NodeId(dead)]).is_some();
+        assert!(!waits(1, 3));
+        assert!(waits(2, 3), "one of the two places is free");
+        assert!(waits(1, 1), "a dead node that is still a member leaves no vacancy");
     }
 }

@@ -117,7 +117,7 @@ mod tests {
             lead: Leadership::Node { leader: NodeId(members[0]), is_reached: true },
             is_member: members.contains(&node),
             is_rejoining: false,
-            is_short_elsewhere: false,
+            vacancy_count: 0,
             is_led_here: members[0] == node,
             other_members: members.into_iter().filter(|id| *id != node).map(other).collect(),
             held: None,

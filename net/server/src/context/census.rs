@@ -61,8 +61,8 @@ pub(crate) struct GroupCensus {
     pub(crate) is_member: bool,
     /// Whether this node has yet to take up its membership, after starting or being dropped from the group.
     pub(crate) is_rejoining: bool,
-    /// Whether it has fewer than N replicas on other nodes, counting those that are down or still copying.
-    pub(crate) is_short_elsewhere: bool,
+    /// N less its replicas on other nodes. Those that are down or still copying count, but not those that were declared dead and dropped.
+    pub(crate) vacancy_count: usize,
     /// Whether this incarnation leads it or is taking it over.
     pub(crate) is_led_here: bool,
     pub(crate) other_members: Vec<OtherMember>,

@@ -511,6 +511,11 @@ impl Exchange {
         self.summary.lock().is_draining(node)
     }
 
+    /// Returns the nodes that were declared dead, and have been neither restarted nor drained since.
+    pub(crate) fn dead_nodes(&self) -> Vec<NodeId> {
+        self.summary.lock().dead_nodes().collect()
+    }
+
     /// Notes that `node` is not draining, ahead of the event.
     pub(crate) fn end_drain(&self, node: NodeId) {
         self.summary.lock().end_drain(node);

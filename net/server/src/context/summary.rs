@@ -13,6 +13,8 @@ use quorate_engine::ids::{Incarnation, NodeId, ReplicaId};
 pub(crate) struct EventSummary {
     nodes: FlatMap<NodeId, NodeIncarnation>,
     draining: FlatSet<NodeId>,
+    /// The nodes whose latest incarnation an accepted loss has declared dead.
+    dead: FlatSet<NodeId>,
     /// Takeovers started, by cause: leader gone, down, moved.
     takeovers: [u64; 3],
     decisions: FlatMap<Cause, u64>,
@@ -36,6 +38,7 @@ impl EventSummary {
         if recorded.index != self.next && !self.has_core {
             // What happened in between is not known.
             self.nodes.clear();
+            self.dead.clear();
         }
         self.next = recorded.index + 1;
         match &recorded.event {
@@ -43,7 +46,12 @@ impl EventSummary {
             Event::NodeDown { replica } => self.record(*replica, false),
             Event::TakeoverBegan { reason, .. } => self.takeovers[index_of(*reason)] += 1,
             Event::DrainBegan { node } => drop(self.draining.insert(*node)),
-            Event::DrainEnded { node } | Event::NodeRemoved { node } => self.end_drain(*node),
+            Event::DrainEnded { node } => self.end_drain(*node),
+            Event::NodeRemoved { node } => {
+                self.end_drain(*node);
+                self.dead.remove(node);
+            }
+            Event::LossAccepted { missing, .. } => missing.iter().for_each(|replica| self.record_dead(*replica)),
             _ => {}
         }
         if let Some(decision) = Decision::of(&recorded.event) {
@@ -53,6 +61,13 @@ impl EventSummary {
 
     fn record(&mut self, replica: ReplicaId, is_up: bool) {
         self.nodes.insert(replica.node, NodeIncarnation { incarnation: replica.incarnation, is_up });
+        self.dead.remove(&replica.node);
+    }
+
+    fn record_dead(&mut self, replica: ReplicaId) {
+        if self.nodes.get(&replica.node).is_none_or(|known| known.incarnation <= replica.incarnation) {
+            self.dead.insert(replica.node);
+        }
     }
 
     /// Replaces the node states with those of the local core.
@@ -72,6 +87,10 @@ impl EventSummary {
 
     pub(crate) fn is_draining(&self, node: NodeId) -> bool {
         self.draining.contains(&node)
+    }
+
+    pub(crate) fn dead_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.dead.iter().copied().filter(|node| !self.is_draining(*node))
     }
 
     pub(crate) fn nodes(&self) -> &FlatMap<NodeId, NodeIncarnation> {
@@ -99,6 +118,8 @@ fn index_of(reason: Reason) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use quorate_engine::ids::GroupId;
+
     use super::*;
 
     fn replica(node: u16, incarnation: u64) -> ReplicaId {
@@ -118,6 +139,24 @@ mod tests {
         assert!(summary.nodes()[&NodeId(1)].is_up);
         summary.add(&Recorded { index: 9, at_ms: 0, event: Event::NodeUp { replica: replica(2, 6) } });
         assert_eq!(summary.nodes().len(), 1, "node 1 may have gone down meanwhile");
+    }
+
+    #[test]
+    fn a_node_is_dead_from_an_accepted_loss_until_it_is_restarted_drained_or_removed() {
+        let (mut summary, mut index) = (EventSummary::default(), 0);
+        let mut add = |event| {
+            index += 1;
+            summary.add(&Recorded { index, at_ms: 0, event });
+            summary.dead_nodes().map(|node| node.0).collect::<Vec<_>>()
+        };
+        add(Event::NodeUp { replica: replica(1, 1) });
+        add(Event::NodeUp { replica: replica(2, 5) });
+        let missing = (1..=4).map(|node| replica(node, node.into())).collect();
+        let loss = Event::LossAccepted { group: GroupId(0), loss_gen: 1, missing };
+        assert_eq!(add(loss), [1, 3, 4], "node 2 has restarted already");
+        assert_eq!(add(Event::DrainBegan { node: NodeId(3) }), [1, 4]);
+        assert_eq!(add(Event::NodeRemoved { node: NodeId(3) }), [1, 4]);
+        assert_eq!(add(Event::NodeUp { replica: replica(1, 9) }), [4]);
     }
 
     #[test]

@@ -31,10 +31,10 @@ pub(crate) fn take(cpu: CpuView<'_>) -> Census {
             update.is_some_and(|update| !update.active.has_node(node) && update.active.members.len() >= replicas);
         let is_rejoining =
             cpu.shard.holds(group) && !is_member && !is_surplus && !cpu.shard.table().is_additional(group);
-        let is_short_elsewhere = update.is_some_and(|update| {
+        let vacancy_count = update.map_or(0, |update| {
             let members = update.active.members.iter().map(|member| member.node);
             let holders = members.chain(update.learners.iter().map(|learner| learner.node));
-            holders.filter(|holder| *holder != node).collect::<FlatSet<_>>().len() < replicas
+            replicas.saturating_sub(holders.filter(|holder| *holder != node).collect::<FlatSet<_>>().len())
         });
         let is_led_here = update.zip(cpu.env.own).is_some_and(|(update, own)| {
             let mut configs = update.pending.iter().map(|change| &change.config).chain([&update.active]);
@@ -50,7 +50,7 @@ pub(crate) fn take(cpu: CpuView<'_>) -> Census {
             lead,
             is_member,
             is_rejoining,
-            is_short_elsewhere,
+            vacancy_count,
             is_led_here,
             other_members,
             held,
