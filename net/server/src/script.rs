@@ -28,4 +28,7 @@ const SOURCE_BYTES_MAX: usize = 256 << 10;
 pub(crate) trait Commands {
     /// Writes exactly one reply, unless it aborts. `args` is not empty.
     fn call(&mut self, args: Args<'_>, reply: &mut Encoder<'_, Vec<u8>>) -> Result<(), Abort>;
+
+    /// Returns how much memory the node can spare for a script that starts now.
+    fn spare_bytes(&self) -> usize;
 }

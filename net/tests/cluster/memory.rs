@@ -120,6 +120,17 @@ fn stalled_subscribers_are_closed_before_a_key_is_evicted() {
 }
 
 #[test]
+fn a_script_gets_a_share_of_the_free_memory() {
+    let cluster = limited_cache();
+    let mut client = cluster.connect(1);
+    let script = "local t = {} for i = 1, tonumber(ARGV[1]) do t[i] = string.rep('x', 1e6 + i) end return #t";
+    // An eighth of 13/16 of the limit is 26 MiB.
+    let reply = client.ask(&["EVAL", script, "1", "k", "40"]);
+    assert!(reply.is_error("OOM") && reply.error().contains("node.resident_max"), "{reply:?}");
+    assert_eq!(client.ask(&["EVAL", script, "1", "k", "1"]), Reply::Int(1));
+}
+
+#[test]
 fn abandoned_transactions_count_as_buffers() {
     let (cluster, value) = (limited_cache(), "x".repeat(500_000));
     let mut requests = b"MULTI\r\n".to_vec();

@@ -8,8 +8,9 @@
 //! I2. Once a script is aborted, every call, return and loop iteration raises an error, so `pcall` cannot resume it.
 //!
 //! # Bounds
-//! The caller's time budget, [`MEMORY_BYTES_MAX`] per interpreter, and [`super::SOURCE_BYTES_MAX`] per script. Garbage is collected
-//! between scripts, as a background job, and while one runs that has outlasted its first slice.
+//! The caller's time budget, [`MEMORY_BYTES_MAX`] per interpreter, and [`super::SOURCE_BYTES_MAX`] per script. A script adds no more
+//! to its interpreter than the node [can spare](Commands::spare_bytes). Garbage is collected between scripts, as a background job,
+//! and while one runs that has outlasted its first slice.
 //!
 //! # Threads
 //! Each thread has its own interpreters, created on demand: a suspended script takes one with it, so the caller bounds their
@@ -39,6 +40,8 @@ pub(crate) use pool::{collect_garbage, has_garbage};
 use vm::{Outcome, Vm};
 
 const MEMORY_BYTES_MAX: usize = 64 << 20;
+/// What a script may add however little the node can spare, so that workers can drain a full node.
+const MEMORY_BYTES_MIN: usize = 4 << 20;
 /// The deepest nesting of tables that is converted to a reply or from MessagePack.
 const DEPTH_MAX: usize = 128;
 

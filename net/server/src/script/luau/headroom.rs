@@ -10,28 +10,27 @@
 
 use mlua::Lua;
 
-use super::MEMORY_BYTES_MAX;
-
 /// No value takes 64 times as much memory in Lua as in RESP.
-const ENCODED_BYTES_MAX: usize = MEMORY_BYTES_MAX / 4 / 64;
+const EXPANSION_MAX: usize = 64;
 
 /// Restores the limit when it is dropped.
-pub(super) struct Headroom<'a>(&'a Lua);
+pub(super) struct Headroom<'a> {
+    lua: &'a Lua,
+    limit: usize,
+}
 
 impl<'a> Headroom<'a> {
     /// Lifts the limit for values that take `encoded_bytes` in RESP, unless they might reach it (I2).
     pub(super) fn try_new(lua: &'a Lua, encoded_bytes: usize) -> Option<Self> {
-        if encoded_bytes > ENCODED_BYTES_MAX || lua.used_memory() > MEMORY_BYTES_MAX / 2 {
-            return None;
-        }
-        lua.set_memory_limit(0).ok()?;
-        Some(Self(lua))
+        let headroom = Self { lua, limit: lua.set_memory_limit(0).ok()? };
+        let fits = encoded_bytes <= headroom.limit / 4 / EXPANSION_MAX && lua.used_memory() <= headroom.limit / 2;
+        fits.then_some(headroom)
     }
 }
 
 impl Drop for Headroom<'_> {
     fn drop(&mut self) {
-        self.0.set_memory_limit(MEMORY_BYTES_MAX).expect("`try_new` could set it");
+        self.lua.set_memory_limit(self.limit).expect("`try_new` could set it");
     }
 }
 
@@ -41,11 +40,14 @@ mod tests {
 
     #[test]
     fn the_limit_is_lifted_only_for_what_fits_and_is_restored() {
+        const LIMIT: usize = 8 << 20;
+        const ENCODED_BYTES_MAX: usize = LIMIT / 4 / EXPANSION_MAX;
         let lua = Lua::new();
+        lua.set_memory_limit(LIMIT).unwrap();
         assert!(Headroom::try_new(&lua, ENCODED_BYTES_MAX + 1).is_none());
         assert!(Headroom::try_new(&lua, ENCODED_BYTES_MAX).is_some());
-        assert_eq!(lua.set_memory_limit(MEMORY_BYTES_MAX).unwrap(), MEMORY_BYTES_MAX);
-        let _half = lua.create_buffer_with_capacity(MEMORY_BYTES_MAX / 2).unwrap();
+        assert_eq!(lua.set_memory_limit(LIMIT).unwrap(), LIMIT);
+        let _half = lua.create_buffer_with_capacity(LIMIT / 2).unwrap();
         assert!(Headroom::try_new(&lua, 0).is_none());
     }
 }

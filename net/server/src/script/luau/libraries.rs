@@ -13,9 +13,9 @@ use quorate_resp::Protocol;
 use quorate_resp::script_cache::sha_of;
 use quorate_resp::session::REDIS_VERSION;
 
-use super::meter::{Meter, out_of_memory};
+use super::meter::Meter;
+use super::number;
 use super::reply::tagged;
-use super::{MEMORY_BYTES_MAX, number};
 
 /// The most values that a function returns, as for `unpack`.
 const RESULTS_MAX: usize = 8000;
@@ -133,7 +133,7 @@ fn reserve_bytes(meter: &Meter, text: &[u8]) -> Result<()> {
 
 /// Limits the output of an encoder, which is outside Lua's heap.
 fn check_output(meter: &Meter, out: &[u8]) -> Result<()> {
-    if out.len() > MEMORY_BYTES_MAX / 2 { Err(meter.abort(out_of_memory())) } else { Ok(()) }
+    if out.len() > meter.memory_bytes_max() / 2 { Err(meter.abort(meter.out_of_memory())) } else { Ok(()) }
 }
 
 /// Returns the number of keys and the largest one, if all are positive integers.

@@ -17,7 +17,7 @@ use quorate_engine::machine::extension::evaluation::Abort;
 use quorate_engine::scheduler::{Budget, STEP_TIME, steps_of};
 use quorate_engine::time::Instant;
 
-use super::{MEMORY_BYTES_MAX, raw};
+use super::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, raw};
 use crate::io::clock;
 use crate::script::SHORT_TIME;
 
@@ -50,6 +50,8 @@ pub(super) struct Meter {
     /// Of the longest string that the script may have.
     string_bytes: Cell<usize>,
     value_count: Cell<usize>,
+    /// What the node could spare when the script started.
+    spare_bytes: Cell<usize>,
     abort: RefCell<Option<Abort>>,
 }
 
@@ -64,6 +66,29 @@ impl Meter {
         self.string_bytes.set(argument_bytes);
         self.set_stride(FIRST_STRIDE);
         self.begin_slice(budget, SHORT_TIME.min(limit));
+    }
+
+    pub(super) fn set_spare_bytes(&self, bytes: usize) {
+        self.spare_bytes.set(bytes);
+    }
+
+    /// Returns how much the script may add to Lua's heap. Its result may take as much again.
+    #[inline]
+    pub(super) fn memory_bytes_max(&self) -> usize {
+        self.spare_bytes.get().clamp(MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)
+    }
+
+    #[cold]
+    pub(super) fn out_of_memory(&self) -> Abort {
+        let limit = self.memory_bytes_max() >> 20;
+        Abort(if self.memory_bytes_max() == MEMORY_BYTES_MAX {
+            format!("ERR the script exceeded its memory limit of {limit} MiB and had no effect; do less per call")
+        } else {
+            format!(
+                "OOM the script exceeded the {limit} MiB that node.resident_max leaves it and had no effect; do less \
+                 per call or add memory"
+            )
+        })
     }
 
     pub(super) fn resume(&self, budget: Budget) {
@@ -187,11 +212,6 @@ impl Meter {
         self.baseline.set(Some(baseline));
         self.used.get() + cpu_time.saturating_sub(baseline)
     }
-}
-
-pub(super) fn out_of_memory() -> Abort {
-    let limit = MEMORY_BYTES_MAX >> 20;
-    Abort(format!("ERR the script exceeded its memory limit of {limit} MiB and had no effect; do less per call"))
 }
 
 fn aborted() -> Error {

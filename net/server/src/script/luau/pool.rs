@@ -39,6 +39,7 @@ pub(super) fn take() -> Result<Box<Vm>, Abort> {
 }
 
 pub(super) fn give_back(mut vm: Box<Vm>) {
+    vm.restore_memory_limit();
     vm.plan_collection();
     HAS_GARBAGE.set(HAS_GARBAGE.get() || vm.has_garbage());
     // If the thread is ending, the interpreter is dropped.

@@ -9,8 +9,8 @@ use quorate_engine::machine::answer::typed::Token;
 use quorate_engine::machine::answer::{Answer, AnswerSink};
 use quorate_resp::Protocol;
 
-use super::meter::{Meter, out_of_memory};
-use super::{DEPTH_MAX, MEMORY_BYTES_MAX, number};
+use super::meter::Meter;
+use super::{DEPTH_MAX, number};
 
 /// Capacity that is kept for the next script.
 const KEPT_LEN_MAX: usize = 4096;
@@ -99,8 +99,8 @@ impl Converter {
     fn value(&mut self, value: &Value, depth: usize, meter: &Meter) -> Result<()> {
         meter.step()?;
         // A small table can refer to one value many times.
-        if self.texts.len() + self.nodes.len() * size_of::<Node>() > MEMORY_BYTES_MAX {
-            return Err(meter.abort(out_of_memory()));
+        if self.texts.len() + self.nodes.len() * size_of::<Node>() > meter.memory_bytes_max() {
+            return Err(meter.abort(meter.out_of_memory()));
         }
         let integer = |number| Node::Token(Token::Plain(Answer::Int(number)));
         match value {

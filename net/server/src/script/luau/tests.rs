@@ -15,12 +15,17 @@ const SHORT: Duration = Duration::from_millis(5);
 
 thread_local! {
     static SLICE_COUNT: Cell<i64> = const { Cell::new(0) };
+    static SPARE_BYTES: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
 /// Replies with a sample of the type that the command names; any other command returns its arguments.
 struct Samples;
 
 impl Commands for Samples {
+    fn spare_bytes(&self) -> usize {
+        SPARE_BYTES.get()
+    }
+
     fn call(&mut self, args: Args<'_>, reply: &mut Encoder<'_, Vec<u8>>) -> Result<(), Abort> {
         match &args[0] {
             b"abort" => return Err(Abort("OOM full".to_owned())),
@@ -227,6 +232,24 @@ fn running_out_of_memory_aborts() {
         format!("{many} pcall(cmsgpack.pack, t)"),
     ];
     assert_aborted(AMPLE, "memory limit", &sources.each_ref().map(String::as_str));
+}
+
+#[test]
+fn a_script_takes_no_more_than_the_node_can_spare() {
+    let many = "local text = ('x'):rep(1e5) local t = {} for i = 1, 100 do t[i] = text end ";
+    for source in [
+        "redis.call('status') local t = {} for i = 1, 100 do t[i] = ('x'):rep(1e5 + i) end return #t".to_owned(),
+        format!("{many} return t"),
+        format!("{many} return #cmsgpack.pack(t)"),
+    ] {
+        SPARE_BYTES.set(0);
+        for abort in [eval_within(AMPLE, &source).unwrap_err(), eval_in_slices(AMPLE, &source).0] {
+            assert!(abort.starts_with("OOM the script exceeded the 4 MiB"), "{source}: {abort}");
+        }
+        assert_eq!(eval("return #string.rep('x', 1e6)"), ":1000000", "after {source}");
+        SPARE_BYTES.set(usize::MAX);
+        assert!(!eval(&source).starts_with('-'), "{source}");
+    }
 }
 
 #[test]

@@ -15,7 +15,7 @@ use quorate_resp::script_cache::{Sha, parse_sha, sha_of};
 
 use super::call::Call;
 use super::headroom::Headroom;
-use super::meter::{Meter, out_of_memory};
+use super::meter::Meter;
 use super::result::Converter;
 use super::sort::try_sort_numbers;
 use super::{Commands, MEMORY_BYTES_MAX, Source, dialect, libraries, raw};
@@ -162,6 +162,7 @@ impl Vm {
         self.sha = sha;
         self.protocol.set(Protocol::V2);
         let start = Start { script, invocation, budget: *budget };
+        self.meter.set_spare_bytes(commands.spare_bytes());
         let result = self.prepare().and_then(|()| self.execute(Some(start), commands));
         let outcome = self.end_slice(result, answer, budget);
         if outcome == Ok(Outcome::Suspended) {
@@ -195,6 +196,11 @@ impl Vm {
         // Lua's count of its memory lacks the buffer of a paused `cjson.encode`.
         (self.coroutine, self.collect_at_bytes) = (None, 0);
         self.lua.gc_stop();
+    }
+
+    /// Ends the memory limit of a script, which may leave no room to collect its garbage or to compile the next.
+    pub(super) fn restore_memory_limit(&self) {
+        self.lua.set_memory_limit(MEMORY_BYTES_MAX).expect("`Vm::new` could set it");
     }
 
     /// Decides, after a script, whether there is enough garbage for a collection.
@@ -241,7 +247,9 @@ impl Vm {
             Some(coroutine) => coroutine.reset(self.run.clone())?,
             None => self.coroutine = Some(self.lua.create_thread(self.run.clone())?),
         }
-        Ok(())
+        // Compiled scripts and the garbage of earlier ones are resident already.
+        let limit = self.lua.used_memory() + self.meter.memory_bytes_max();
+        self.lua.set_memory_limit(limit.min(MEMORY_BYTES_MAX)).map(drop)
     }
 
     /// Runs a slice. If the script ends, leaves its result or its error in the converter.
@@ -278,7 +286,7 @@ impl Vm {
     ) -> std::result::Result<Outcome, Abort> {
         let outcome = match (self.meter.end(budget), result) {
             (Some(abort), _) => Err(abort),
-            (None, Err(error)) if matches!(cause_of(&error), Error::MemoryError(_)) => Err(out_of_memory()),
+            (None, Err(error)) if matches!(cause_of(&error), Error::MemoryError(_)) => Err(self.meter.out_of_memory()),
             (None, Err(error)) => Err(Abort(format!("ERR the script failed without effect: {}", message_of(&error)))),
             (None, Ok(outcome)) => Ok(outcome),
         };
@@ -315,7 +323,7 @@ fn caught(lua: &Lua, meter: &Meter, error: Value) -> Result<Value> {
         _ => false,
     };
     match error {
-        _ if is_out_of_memory => Err(meter.abort(out_of_memory())),
+        _ if is_out_of_memory => Err(meter.abort(meter.out_of_memory())),
         Value::Error(error) => lua.create_string(message_of(&error)).map(Value::String),
         _ => Ok(error),
     }

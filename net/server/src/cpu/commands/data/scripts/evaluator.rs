@@ -45,6 +45,9 @@ use crate::script::{self, Commands, Killable};
 /// Parsed callers at which all are forgotten.
 const CALLERS_MAX: usize = 256;
 const KEPT_BYTES_MAX: usize = 64 << 10;
+/// A script may take this fraction of its thread's allowance for clients, which is an eighth of the thread's free memory.
+/// A thread has up to six interpreters, and converts one result at a time.
+const ALLOWANCE_SHARE: u64 = 2;
 const NO_SLOT: &str = "ERR KEYS and SCAN in a script see one slot; declare a key of it, or start the pattern with its hash tag, \
     as in {user1}:*";
 
@@ -70,6 +73,7 @@ pub(crate) struct Interpreter {
     /// `None` outside a node.
     shared: Option<Arc<Shared>>,
     slots: SlotMap,
+    cpu_count: u16,
 }
 
 /// The outcome of running a script away from its data.
@@ -83,7 +87,7 @@ pub(crate) enum Trial {
 impl Interpreter {
     pub(crate) fn new(shared: &Arc<Shared>, facts: &Facts) -> Self {
         script::preload();
-        Self { shared: Some(Arc::clone(shared)), slots: facts.placement.slots() }
+        Self { shared: Some(Arc::clone(shared)), slots: facts.placement.slots(), cpu_count: facts.cpu_count }
     }
 
     pub(super) fn killable(&self) -> Option<&Killable> {
@@ -182,7 +186,7 @@ fn check_source(script: &Script<'_>) -> Result<(), Abort> {
 pub fn run_script(source: &[u8], args: &[&[u8]], budget: Duration, calls: &mut dyn Calls) -> Result<Vec<u8>, Abort> {
     let script = Script { sha: &sha_of(source), source, caller: b"", is_read_only: false };
     let (invocation, mut answer) = (Invocation { script, keys: Vec::new(), args: args.to_vec(), budget }, Vec::new());
-    let interpreter = Interpreter { shared: None, slots: SlotMap::new(1).expect("one group is legal") };
+    let interpreter = Interpreter { shared: None, slots: SlotMap::new(1).expect("one group is legal"), cpu_count: 1 };
     let slice = || Budget::of_steps(steps_of(script::SHORT_TIME));
     let mut suspended = interpreter.start(&invocation, calls, &mut AnswerSink::into(&mut answer), &mut slice()).1?;
     while let Some(script) = suspended {
@@ -238,6 +242,13 @@ impl Commands for Dispatcher<'_> {
             Err(text) => reply.error(&text),
         }
         Ok(())
+    }
+
+    fn spare_bytes(&self) -> usize {
+        let Interpreter { shared, cpu_count, .. } = self.interpreter;
+        let allowance = shared.as_ref().and_then(|shared| shared.memory.allowance_bytes());
+        let share = allowance.map(|bytes| bytes / u64::from(*cpu_count) / ALLOWANCE_SHARE);
+        share.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX)
     }
 }
 
