@@ -64,7 +64,7 @@ pub struct Config {
     /// Most requests that wait on this CPU at one time.
     pub waiters_max: usize,
     /// Memory for the copies of requests in flight that may have to be sent again, in bytes. The last one may exceed it, but all
-    /// together take at most 16 MiB.
+    /// together take at most 16 MiB. Requests of up to 64 KiB that wait for a leader may take as much again.
     pub resend_bytes: usize,
     /// Most bytes of entries in flight to one peer for one group.
     pub window_bytes: usize,

@@ -183,6 +183,8 @@ impl<O: Copy> Router<O> {
     /// Sets [`Config::resend_bytes`](crate::config::Config::resend_bytes).
     pub(crate) fn with_resend_bytes(mut self, bytes: usize) -> Self {
         self.requests.limit_copies(bytes);
+        self.parked.limit_small(bytes);
+        self.held.limit_small(bytes);
         self
     }
 

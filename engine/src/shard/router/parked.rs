@@ -5,7 +5,8 @@
 //!
 //! # Bounds
 //! [`PARKED_BYTES_MAX`] on one CPU; one more request is refused at once. Requests that were in doubt have [`DOUBTED_BYTES_MAX`]
-//! more, since new ones arrive while they wait for their verdicts.
+//! more, since new ones arrive while they wait for their verdicts. A node with little memory lowers both for small requests.
+//! It bounds large ones before it reads them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,11 +18,16 @@ use crate::base::time::Instant;
 const PARKED_BYTES_MAX: usize = 16 << 20;
 /// Room for all copies of requests in flight, and as much for their bookkeeping.
 const DOUBTED_BYTES_MAX: usize = 32 << 20;
+/// A longer request is large.
+const SMALL_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug)]
 pub(super) struct Parked<O> {
     groups: BTreeMap<GroupId, VecDeque<ParkedTask<O>>>,
     bytes: usize,
+    /// The part of them that is small requests, and its limit for those that were not in doubt.
+    small_bytes: usize,
+    small_bytes_max: usize,
 }
 
 #[derive(Debug)]
@@ -57,11 +63,19 @@ impl<O> ParkedTask<O> {
     fn len_bytes(&self) -> usize {
         size_of::<Self>() + self.task.len_bytes()
     }
+
+    fn small_bytes(&self) -> usize {
+        if self.task.len_bytes() <= SMALL_BYTES_MAX { self.len_bytes() } else { 0 }
+    }
 }
 
 impl<O> Parked<O> {
     pub(super) fn new() -> Self {
-        Self { groups: BTreeMap::new(), bytes: 0 }
+        Self { groups: BTreeMap::new(), bytes: 0, small_bytes: 0, small_bytes_max: PARKED_BYTES_MAX }
+    }
+
+    pub(super) fn limit_small(&mut self, bytes: usize) {
+        self.small_bytes_max = bytes.min(PARKED_BYTES_MAX);
     }
 
     #[inline]
@@ -76,10 +90,14 @@ impl<O> Parked<O> {
     /// Queues a request; `false` if there is no room. Requests to resend go first, in the order in which they were sent.
     pub(super) fn insert(&mut self, group: GroupId, parked: ParkedTask<O>) -> bool {
         let extra = if parked.resend.is_some_and(|resend| resend.was_in_doubt) { DOUBTED_BYTES_MAX } else { 0 };
-        if self.bytes + parked.len_bytes() > PARKED_BYTES_MAX + extra {
+        let small_bytes_max = self.small_bytes_max * (1 + extra / PARKED_BYTES_MAX);
+        if self.bytes + parked.len_bytes() > PARKED_BYTES_MAX + extra
+            || self.small_bytes + parked.small_bytes() > small_bytes_max
+        {
             return false;
         }
         self.bytes += parked.len_bytes();
+        self.small_bytes += parked.small_bytes();
         let rank = |parked: &ParkedTask<O>| parked.resend.map_or(u64::MAX, |resend| resend.sequence);
         let queue = self.groups.entry(group).or_default();
         queue.insert(queue.partition_point(|other| rank(other) <= rank(&parked)), parked);
@@ -98,6 +116,7 @@ impl<O> Parked<O> {
             self.groups.remove(&group);
         }
         self.bytes -= parked.len_bytes();
+        self.small_bytes -= parked.small_bytes();
         Some(parked)
     }
 }
@@ -165,6 +184,18 @@ mod tests {
         assert_eq!([own, other, None].map(|connection| is_overtaken(&lanes, connection)), [false, true, true]);
         lanes.record_answered(GROUP, read, Effect::None, own);
         assert!(is_overtaken(&lanes, own), "that read has missed the write");
+    }
+
+    #[test]
+    fn a_lower_limit_holds_for_small_requests_only() {
+        let (mut parked, small) = (Parked::new(), || request(1, &[0; 1000]));
+        parked.limit_small(10 * small().len_bytes());
+        assert!(parked.insert(GROUP, request(1, &vec![0; PARKED_BYTES_MAX / 2])));
+        assert_eq!((0..100).filter(|_| parked.insert(GROUP, small())).count(), 10);
+        let resend = Some(Resend { sequence: 1, is_ordered: true, was_in_doubt: true, connection: None });
+        assert_eq!((0..100).filter(|_| parked.insert(GROUP, ParkedTask { resend, ..small() })).count(), 20);
+        assert_eq!(core::iter::from_fn(|| parked.pop_until(GROUP, Instant(1))).count(), 31);
+        assert!(parked.insert(GROUP, small()));
     }
 
     #[test]
