@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use quorate_engine::time::Instant;
 
-use crate::io::transport::TransportSettings;
+use crate::cpu::peers::lanes::Lanes;
+use crate::io::transport::{ConnId, Outbox, TransportSettings};
 
 /// Room for a few of the largest values, however little memory is free.
 const ALLOWANCE_BYTES_MIN: usize = 4 << 20;
@@ -75,6 +76,12 @@ impl Budget {
             || (own > 0 && total > room)
             || (own > self.high_water && total > self.allowance)
             || total > self.refusal_bytes()
+    }
+
+    /// As [`Budget::is_crowded`], for a reply to a peer that would wait in a lane. What waits in the lanes counts as output.
+    pub(crate) fn are_lanes_crowded(&self, conn: ConnId, outbox: &Outbox, lanes: &Lanes) -> bool {
+        let own = outbox.queued_bytes(conn) + lanes.excess_bytes(conn);
+        self.is_crowded(own, outbox.queued_bytes_total() + lanes.excess_bytes_total())
     }
 
     /// Returns the output above which no client gets a large reply. It is below the size at which active clients are closed.
@@ -177,8 +184,11 @@ fn take_largest<C: Ord>(clients: &mut BinaryHeap<Usage<C>>, bytes_max: usize) ->
 
 #[cfg(test)]
 mod tests {
+    use quorate_engine::ids::GroupId;
+
     use super::*;
     use crate::context::memory::MemoryView;
+    use crate::io::transport::Address;
 
     fn budget() -> Budget {
         let mut budget = Budget::new(&TransportSettings::default());
@@ -229,6 +239,21 @@ mod tests {
         assert_eq!([refusals(&budget, 36), refusals(&budget, 37)], [[false; 2], [true; 2]]);
         budget.set_overrun_elsewhere(32 << 20);
         assert_eq!([refusals(&budget, 20), refusals(&budget, 21)], [[false; 2], [true; 2]]);
+    }
+
+    #[test]
+    fn replies_in_the_lanes_to_all_peers_share_the_allowance() {
+        let (settings, budget) = (TransportSettings::default(), budget());
+        let (mut outbox, mut lanes) = (Outbox::new(&settings), Lanes::new(&settings));
+        let conns = [(); 2].map(|()| outbox.connect(Address::Tcp("127.0.0.1:1".parse().unwrap())).unwrap());
+        let mut mib = 0;
+        for conn in conns.into_iter().cycle().take(100) {
+            if !budget.are_lanes_crowded(conn, &outbox, &lanes) {
+                assert!(lanes.try_push((conn, GroupId(0)), 1 << 20, |run| run.bytes.resize(1 << 20, 0)));
+                mib += 1;
+            }
+        }
+        assert_eq!(mib, 10 + 1 + 2, "the allowance, the reply that exceeds it, and the longest of each link");
     }
 
     #[test]

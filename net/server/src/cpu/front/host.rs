@@ -492,8 +492,10 @@ impl Front {
                 let is_peer = table.native_mut(conn).is_some_and(|native| native.peer().is_some());
                 let held = if is_peer { lanes.excess_bytes(conn) } else { 0 };
                 // The log alone fills the lanes that far before it pauses, which must not cost the answers that can pass it.
-                is_crowded(conn, if len > SMALL_BYTES_MAX { held } else { 0 })
-                    || (is_peer && budget.is_nearly_full(outbox.queued_bytes(conn) + held))
+                let needs_lane = is_peer && len > SMALL_BYTES_MAX;
+                let is_full =
+                    if needs_lane { budget.are_lanes_crowded(conn, outbox, lanes) } else { is_crowded(conn, 0) };
+                is_full || (is_peer && budget.is_nearly_full(outbox.queued_bytes(conn) + held))
             }
             Origin::Cpu { cpu, .. } => is_large && budget.is_link_crowded(self.mailboxes.large_bytes(cpu)),
             // Their number is bounded.

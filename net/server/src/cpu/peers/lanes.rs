@@ -11,7 +11,8 @@
 //!
 //! # Bounds
 //! A link holds its limit of output and two more frames. A low `node.resident_max` does not lower that limit, because lanes also
-//! carry the log and replies, whose backpressure begins at fixed fractions of it.
+//! carry the log and replies, whose backpressure begins at fixed fractions of it. Large replies are also refused while the
+//! lanes and the output together exceed the CPU's allowance for clients.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -191,6 +192,11 @@ impl Lanes {
     /// Returns the bytes that wait, apart from the longest frame.
     pub(crate) fn excess_bytes(&self, conn: ConnId) -> usize {
         self.links.get(&conn).map_or(0, Link::excess_bytes)
+    }
+
+    /// As [`Lanes::excess_bytes`], for all links.
+    pub(crate) fn excess_bytes_total(&self) -> usize {
+        self.links.values().map(Link::excess_bytes).sum()
     }
 }
 
