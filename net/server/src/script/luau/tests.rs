@@ -238,7 +238,7 @@ fn running_out_of_memory_aborts() {
 fn a_script_takes_no_more_than_the_node_can_spare() {
     let many = "local text = ('x'):rep(1e5) local t = {} for i = 1, 100 do t[i] = text end ";
     for source in [
-        "redis.call('status') local t = {} for i = 1, 100 do t[i] = ('x'):rep(1e5 + i) end return #t".to_owned(),
+        "redis.call('status') local t = {} for i = 1, 200 do t[i] = ('x'):rep(1e5 + i) end return #t".to_owned(),
         format!("{many} return t"),
         format!("{many} return #cmsgpack.pack(t)"),
     ] {
