@@ -649,7 +649,7 @@ impl State {
         &self.kv
     }
 
-    pub(super) fn keys_mut(&mut self) -> &mut Kv {
+    pub(crate) fn keys_mut(&mut self) -> &mut Kv {
         &mut self.kv
     }
 

@@ -21,4 +21,4 @@ pub use crate::storage::wal::{
     BLOCK_BYTES, Batch, Disk, End, FORMAT, Heir, Mapping, Mode, Ring, Tail, WalError, Writer,
 };
 pub use recorder::{Incomplete, Limits, Recorder};
-pub use recovery::{Log, Recovery, drain_ring};
+pub use recovery::{Log, Recovery, Survey, drain_ring};

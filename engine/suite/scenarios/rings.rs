@@ -74,6 +74,25 @@ pub(crate) fn all_processes_are_killed_and_resume_with_what_they_acknowledged() 
     cluster.check();
 }
 
+/// The recovery drops the older entries as it applies them.
+#[test]
+fn processes_resume_from_more_entries_than_their_log_memory_holds() {
+    const VALUE_BYTES: usize = 64 << 10;
+    let mut cluster = with_rings(config(), 4 << 20);
+    let keys = || (0..config().log_bytes * 3 / 2 / VALUE_BYTES).map(|number| format!("{number:08}"));
+    for key in keys() {
+        let write = cluster.set(key.as_bytes(), key.repeat(VALUE_BYTES / key.len()).as_bytes());
+        cluster.run_for(5);
+        cluster.assert_done(write);
+    }
+    kill_all(&mut cluster);
+    for key in keys() {
+        let is_whole = cluster.read(key.as_bytes()) == key.repeat(VALUE_BYTES / key.len());
+        assert!(is_whole, "key {key}");
+    }
+    cluster.check();
+}
+
 /// B is killed in the turn that brings it a write, or right after it. The only other copy is lost with A's machine.
 #[test]
 pub(crate) fn a_follower_acknowledges_only_what_its_ring_has() {

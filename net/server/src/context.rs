@@ -163,7 +163,10 @@ pub(crate) struct Shared {
     pub upgrade: UpgradeView,
     /// Set before the CPUs learn the incarnation.
     pub wal: std::sync::OnceLock<Verdict>,
-    /// Set before the control thread starts, if the write-ahead logs have rings.
+    /// Whether the control thread has started before the saved data is loaded, and must not claim it yet. The release that clears it
+    /// publishes `rings`, and any damage that the load has found.
+    pub(crate) is_loading: AtomicBool,
+    /// Set before the control thread registers, if the write-ahead logs have rings.
     pub(crate) rings: std::sync::OnceLock<Rings>,
     pub saturation: saturation::Saturation,
     pub network: network::NetworkView,
@@ -191,6 +194,7 @@ impl Shared {
             remote_subscribers: subscribers::RemoteSubscribers::default(),
             connected_cpus: AtomicUsize::new(0),
             logged_restarts: DashMap::new(),
+            is_loading: AtomicBool::new(false),
             key_events: AtomicCell::new(key_events::Selection::ALL),
             users: Directory::default(),
             client_users: DashMap::new(),

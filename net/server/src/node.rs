@@ -8,6 +8,7 @@ mod handle;
 mod handover;
 mod leadership;
 mod listeners;
+mod loading;
 mod pending;
 mod saving;
 #[doc(hidden)]
@@ -15,6 +16,7 @@ pub mod simulation;
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -330,12 +332,18 @@ impl Node {
         let http_listener =
             http.as_ref().map(|http| listen_exclusively(&binder, http.address, "listen.http")).transpose()?;
         huge_pages::disable();
-        let saved = self.load(birth)?;
+        let saved = self.begin_loading(birth)?;
+        if let Some(found) = &saved {
+            self.finish_loading(birth, found, &binder)?;
+        }
         self.dir.create_rings(&self.facts, &self.shared).map_err(StartError::Ring)?;
-        // Before the control thread, which uses up the saved data, and before any client gets an answer.
+        // Before the control thread uses up the saved data, and before any client gets an answer.
         on_loaded(self);
+        self.shared.is_loading.store(false, Ordering::Release);
         let founds_alone = birth == Birth::Create && self.facts.settings.peers().is_empty() && saved.is_none();
-        self.start_control(birth, saved, binder)?;
+        if self.control.is_none() {
+            self.start_control(birth, saved, binder)?;
+        }
         if founds_alone {
             // The first clients wait in the listeners' queues. The CPUs must turn before the core suspects them.
             std::thread::sleep(FOUNDING_DELAY.min(self.facts.settings.replication().suspicion / 2));
@@ -351,7 +359,7 @@ impl Node {
     }
 
     /// Makes the CPUs load any saved data. The ports are bound, so no earlier process is about to save.
-    fn load(&mut self, birth: Birth) -> Result<Option<Found>, StartError> {
+    fn begin_loading(&mut self, birth: Birth) -> Result<Option<Found>, StartError> {
         let Some(mut found) = self.dir.find(&self.facts)? else { return Ok(None) };
         let creates = birth == Birth::Create && self.facts.settings.is_core() && !store_of(&self.facts).0.exists();
         if creates && !found.is_backup() {
@@ -362,9 +370,21 @@ impl Node {
             self.dir.regroup(&mut found, &self.facts, random_id().map_err(StartError::Random)?)?;
         }
         self.threads.iter().for_each(|thread| thread.begin_loading(&found));
+        Ok(Some(found))
+    }
+
+    /// Waits for the CPUs. After a crash, a core node starts its control thread [shortly before](loading) they finish.
+    fn finish_loading(&mut self, birth: Birth, found: &Found, binder: &Binder) -> Result<(), StartError> {
+        let lead = 2 * self.facts.settings.replication().suspicion;
+        if (birth == Birth::Join && found.is_drained() && store_of(&self.facts).0.exists())
+            && loading::wait_until_near_end(found, &self.threads, lead)
+        {
+            self.shared.is_loading.store(true, Ordering::Release);
+            self.start_control(birth, Some(found.clone()), binder.clone())?;
+        }
         let keys = self.threads.iter().map(CpuThread::wait_until_loaded).sum::<Result<usize, _>>()?;
         tracing::info!(keys, "loaded the saved data");
-        Ok(Some(found))
+        Ok(())
     }
 
     fn start_sink(&mut self, receiver: Option<mpsc::Receiver<Job>>) -> Result<(), StartError> {

@@ -2,12 +2,15 @@
 //!
 //! # Bounds
 //! Beside one state of each group it holds one batch, and about as many applied entries as fit the engine's log.
+//! Spare buffers take at most as much again, and so does the room that tables get ahead of their keys.
 
+mod forecast;
 mod survey;
 
 use std::collections::BTreeMap;
 
-use self::survey::Survey;
+use self::forecast::Forecast;
+pub use self::survey::Survey;
 use super::{Heir, Mapping, Tail, WalError};
 use crate::base::ids::GroupId;
 use crate::base::planted::{self, durability};
@@ -62,6 +65,7 @@ struct Reading<'a, F> {
     is_wanted: F,
     groups: BTreeMap<GroupId, Group>,
     survey: Survey,
+    forecast: Forecast,
     /// How many checkpoints have begun.
     begun_count: u64,
     /// Those in progress, with whether they continue the replica. `None` if one is skipped.
@@ -73,6 +77,7 @@ struct Reading<'a, F> {
 
 struct Group {
     replica: Replayed,
+    checkpoint_key_count: usize,
     /// Whether its checkpoint had the digest that it was written with; `None` if it had none.
     has_digest: Option<bool>,
     description: Option<Description>,
@@ -105,14 +110,42 @@ impl Recovery {
         is_wanted: impl Fn(GroupId) -> bool,
     ) -> Result<(End, Tail), WalError> {
         let survey = Survey::read(disk)?;
+        self.read_surveyed(disk, survey, settings, is_wanted)
+    }
+
+    /// As [`Recovery::read_after_crash`], in one pass. The log must not have changed since its survey.
+    ///
+    /// # Errors
+    /// See [`WalError`].
+    pub fn read_surveyed(
+        &mut self,
+        disk: &mut impl Disk,
+        survey: Survey,
+        settings: &Settings,
+        is_wanted: impl Fn(GroupId) -> bool,
+    ) -> Result<(End, Tail), WalError> {
         let (groups, checkpoints, versions) = Default::default();
-        let mut log =
-            Reading { settings, is_wanted, groups, survey, begun_count: 0, checkpoints, new_bytes: 0, versions };
+        let forecast = Forecast::new(survey.entries_bytes(), settings.log_bytes);
+        let mut log = Reading {
+            settings,
+            is_wanted,
+            groups,
+            survey,
+            forecast,
+            begun_count: 0,
+            checkpoints,
+            new_bytes: 0,
+            versions,
+        };
         let (end, has_two_files, tail) =
             read_batches(disk, |records| visit_records(records, |head, body| log.handle(head, body)))?;
         for id in log.survey.listed().iter().filter(|id| (log.is_wanted)(**id)) {
             let group = log.groups.remove(id).ok_or(WalError::Damaged("the file before it is missing"))?;
-            self.groups.push(group.finish(*id, settings)?);
+            let mut saved = group.finish(*id, settings)?;
+            if log.forecast.has_sized_tables() {
+                saved.replica.state_mut().keys_mut().shrink_tables();
+            }
+            self.groups.push(saved);
         }
         self.versions.push(log.versions);
         self.log = Log { end, tail, has_groups: !self.groups.is_empty(), is_checkpointing: has_two_files };
@@ -164,18 +197,21 @@ impl Recovery {
     }
 }
 
-/// Completes a log from the ring of the process that has died while writing it. Returns what the log holds afterwards.
+/// Completes a log from the ring of the process that has died while writing it. Returns what the log holds afterwards, and its
+/// survey unless a record is malformed.
 ///
-/// That is never [`Saved::All`]: a ring does not prove that its process has ended, so the core must wait until that is silent.
+/// It never holds [`Saved::All`]: a ring does not prove that its process has ended, so the core must wait until that is silent.
 ///
 /// # Errors
 /// See [`WalError`].
-pub fn drain_ring(mapping: &mut dyn Mapping, disk: &mut impl Disk) -> Result<Saved, WalError> {
-    Ok(match ring::drain(mapping, disk)? {
+pub fn drain_ring(mapping: &mut dyn Mapping, disk: &mut impl Disk) -> Result<(Saved, Option<Survey>), WalError> {
+    let (mut survey, mut is_well_formed) = (Survey::default(), true);
+    let saved = match ring::drain(mapping, disk, |records| is_well_formed &= survey.add(records).is_ok())? {
         true if planted::is(durability::RING_CLAIMS_ALL) => Saved::All,
         true => Saved::Acknowledged,
         false => Saved::Part,
-    })
+    };
+    Ok((saved, is_well_formed.then(|| survey.finish())))
 }
 
 impl<F: Fn(GroupId) -> bool> Reading<'_, F> {
@@ -200,10 +236,12 @@ impl<F: Fn(GroupId) -> bool> Reading<'_, F> {
                 let found = replica.finish()?;
                 replica.apply_committed();
                 let has_digest = digest.map(|digest| digest == found);
+                let (checkpoint_key_count, renewals) = (replica.key_count(), Renewals::default());
                 self.groups
-                    .insert(group, Group { replica, has_digest, description: None, renewals: Renewals::default() });
+                    .insert(group, Group { replica, checkpoint_key_count, has_digest, description: None, renewals });
             }
             Head::Entries { group, after, commit } => {
+                self.forecast.advance(body.len());
                 let checkpoint = self.checkpoints.get_mut(&group);
                 let is_continued = checkpoint.as_ref().is_none_or(|(_, is_continuation)| *is_continuation);
                 if let Some((Some(replica), _)) = checkpoint {
@@ -211,7 +249,9 @@ impl<F: Fn(GroupId) -> bool> Reading<'_, F> {
                 }
                 if let Some(Group { replica, .. }) = self.groups.get_mut(&group).filter(|_| is_continued) {
                     replica.extend(after, body, commit)?;
-                    replica.apply_full_block();
+                    if replica.has_full_run() {
+                        apply(replica, &self.forecast);
+                    }
                 }
                 self.trim(body.len());
             }
@@ -234,11 +274,26 @@ impl<F: Fn(GroupId) -> bool> Reading<'_, F> {
         self.new_bytes += new_bytes;
         if self.new_bytes > self.settings.log_bytes / 8 {
             self.new_bytes = 0;
-            self.groups.values_mut().for_each(|group| group.replica.apply_committed());
+            self.groups.values_mut().for_each(|group| apply(&mut group.replica, &self.forecast));
+            self.size_tables();
+            let spare_bytes: usize = self.replicas_mut().map(|replica| replica.spare_bytes()).sum();
+            if spare_bytes > self.settings.log_bytes {
+                self.replicas_mut().for_each(Replayed::free_spare);
+            }
             let applied_bytes: usize = self.replicas_mut().map(|replica| replica.applied_bytes()).sum();
             if applied_bytes > self.settings.log_bytes {
                 self.replicas_mut().for_each(Replayed::trim);
             }
+        }
+    }
+
+    /// Gives the tables room for the keys that are to be expected, once. Each doubling would read every key again.
+    fn size_tables(&mut self) {
+        let slot_count = self.groups.values().map(|group| group.replica.slots().len()).sum();
+        let Some(growth) = self.forecast.take_growth(slot_count) else { return };
+        for Group { replica, checkpoint_key_count, .. } in self.groups.values_mut() {
+            let len = growth.keys_per_slot(*checkpoint_key_count..replica.key_count(), replica.slots().len());
+            replica.state_mut().keys_mut().grow_tables(len);
         }
     }
 
@@ -248,10 +303,15 @@ impl<F: Fn(GroupId) -> bool> Reading<'_, F> {
     }
 }
 
+/// Applies the committed entries, and keeps them only if they are recent.
+fn apply(replica: &mut Replayed, forecast: &Forecast) {
+    if forecast.is_recent() { replica.apply_committed() } else { replica.apply_and_drop() }
+}
+
 impl Group {
     /// A state that was corrupt is dropped, to be copied from a peer.
     fn finish(self, id: GroupId, settings: &Settings) -> Result<SavedGroup, WalError> {
-        let Self { mut replica, has_digest, description, renewals } = self;
+        let Self { mut replica, has_digest, description, renewals, .. } = self;
         let description = description.ok_or(WalError::Damaged("a group has no description"))?;
         replica.apply_committed();
         let is_sound = has_digest.is_some() && !description.is_corrupt();

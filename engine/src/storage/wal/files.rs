@@ -199,11 +199,15 @@ pub(crate) fn read_batches(
 /// A batch in a log, with the length of its records.
 pub(crate) type Written = (End, usize);
 
-/// Returns where a log ends, what follows it, and its last batch with records.
-pub(crate) fn find_end(disk: &mut impl Disk) -> Result<(End, Tail, Option<Written>), WalError> {
+/// Returns where a log ends, what follows it, and its last batch with records. Calls `visit` with the records of each batch.
+pub(crate) fn find_end(
+    disk: &mut impl Disk,
+    mut visit: impl FnMut(&[u8]),
+) -> Result<(End, Tail, Option<Written>), WalError> {
     let (mut start, mut last) = (start_of(disk)?, None);
     let (end, _, tail) = read_batches_from(disk, &mut start, |batch, records| {
         last = if records.is_empty() { last } else { Some((batch, records.len())) };
+        visit(records);
         Ok(())
     })?;
     Ok((end, tail, last))
@@ -260,12 +264,19 @@ struct FileReader<'a, D> {
     disk: &'a mut D,
     file: u64,
     len: u64,
-    batch: Vec<u8>,
+    /// It begins with what was read last. Cutting it to that length would mean zeroing it again for each batch.
+    buffer: Vec<u8>,
+    filled_bytes: usize,
 }
 
 impl<'a, D: Disk> FileReader<'a, D> {
     fn open(disk: &'a mut D, file: u64) -> io::Result<Self> {
-        Ok(Self { len: disk.len(file)?, disk, file, batch: Vec::new() })
+        Ok(Self { len: disk.len(file)?, disk, file, buffer: Vec::new(), filled_bytes: 0 })
+    }
+
+    /// Returns the batch that was read last, or its first block if that has no header.
+    fn batch(&self) -> &[u8] {
+        &self.buffer[..self.filled_bytes]
     }
 
     /// Sets `end` to its last batch before any reference to the next file. Returns whether there is one.
@@ -283,7 +294,7 @@ impl<'a, D: Disk> FileReader<'a, D> {
                 return Ok(true);
             }
             let next = End { batch: [end.offset(), end.offset() + header.padded_len() as u64], ..*end };
-            visit(next, header.records(&self.batch))?;
+            visit(next, header.records(self.batch()))?;
             *end = next;
         }
         if end.offset() == 0 {
@@ -302,7 +313,7 @@ impl<'a, D: Disk> FileReader<'a, D> {
             match self.read(offset)? {
                 Some(header) if header.has_records() || header.is_last => return Err(WRONG_CHECKSUM),
                 Some(_) => is_confirmed = true,
-                None => is_clean &= is_blank(&self.batch),
+                None => is_clean &= is_blank(self.batch()),
             }
         }
         if is_confirmed || is_clean {
@@ -316,14 +327,14 @@ impl<'a, D: Disk> FileReader<'a, D> {
         }
         self.read(start)?;
         // W2. Only this batch states the length if it has made the file grow. A writer may have done that since `open`.
-        if let Some(header) = Header::parse(&self.batch, u64::from(u32::MAX))
+        if let Some(header) = Header::parse(self.batch(), u64::from(u32::MAX))
             && header.file_bytes == grown_len(self.disk, start + header.padded_len() as u64)
             && header.file_bytes > self.disk.len(self.file)?
         {
             return Err(WalError::Damaged("it ends early"));
         }
-        let header = Header::parse(&self.batch, self.len - start);
-        Ok(header.map_or(Tail::Torn, |header| header.classify(&self.batch, self.place(start))))
+        let header = Header::parse(self.batch(), self.len - start);
+        Ok(header.map_or(Tail::Torn, |header| header.classify(self.batch(), self.place(start))))
     }
 
     fn place(&self, offset: u64) -> Place {
@@ -349,16 +360,21 @@ impl<'a, D: Disk> FileReader<'a, D> {
         if offset + BLOCK > self.len {
             return Ok(None);
         }
-        if self.batch.len() > BUFFER_BYTES_MAX {
-            self.batch = Vec::new();
+        if self.buffer.len() > BUFFER_BYTES_MAX {
+            self.buffer = Vec::new();
         }
-        self.batch.resize(BLOCK_BYTES, 0);
-        self.disk.read(self.file, offset, &mut self.batch)?;
-        patch(&mut self.batch);
-        let Some(header) = Header::parse(&self.batch, self.len - offset) else { return Ok(None) };
-        self.batch.resize(header.padded_len(), 0);
-        self.disk.read(self.file, offset + BLOCK, &mut self.batch[BLOCK_BYTES..])?;
-        Ok(Header::verify(&self.batch, self.place(offset))?.then_some(header))
+        self.fill(offset, 0..BLOCK_BYTES)?;
+        patch(&mut self.buffer[..BLOCK_BYTES]);
+        let Some(header) = Header::parse(self.batch(), self.len - offset) else { return Ok(None) };
+        self.fill(offset, BLOCK_BYTES..header.padded_len())?;
+        Ok(Header::verify(self.batch(), self.place(offset))?.then_some(header))
+    }
+
+    /// Reads a part of the batch at `offset`.
+    fn fill(&mut self, offset: u64, part: core::ops::Range<usize>) -> io::Result<()> {
+        self.buffer.resize(self.buffer.len().max(part.end), 0);
+        self.filled_bytes = part.end;
+        self.disk.read(self.file, offset + part.start as u64, &mut self.buffer[part])
     }
 }
 

@@ -19,7 +19,11 @@ use crate::util::sync::pool::Pool;
 const BAD_LOG: WalError = WalError::Damaged("a log is malformed");
 const BAD_STATE: WalError = WalError::Damaged("a part of the state is malformed");
 /// So many bytes of applied entries become a block.
-const BLOCK_BYTES_MIN: usize = 256 << 10;
+const BLOCK_BYTES_MIN: usize = 64 << 10;
+/// So many bytes of a group's entries are worth applying in one go.
+const RUN_BYTES: usize = 256 << 10;
+/// A buffer up to this size is used again for the next entries. A new one would be copied as it grows, into untouched memory.
+const REUSED_BYTES_MAX: usize = 4 * RUN_BYTES;
 /// The keys of so many entries are loaded into the processor's cache at once.
 const WINDOW_LEN: usize = 32;
 
@@ -110,12 +114,32 @@ impl Replayed {
         self.apply_through(self.commit);
     }
 
-    /// As [`Replayed::apply_committed`], once the entries fill a block. A log alternates between its groups every few entries, and
-    /// applying them in that order would miss the processor's cache for each.
-    pub(crate) fn apply_full_block(&mut self) {
-        if self.entries.len() >= BLOCK_BYTES_MIN {
-            self.apply_committed();
+    /// As [`Replayed::apply_committed`], and drops the applied entries, unless more than as many would have to move.
+    pub(crate) fn apply_and_drop(&mut self) {
+        self.apply_entries(self.commit);
+        if self.applied_bytes >= self.entries.len() / 2 {
+            self.base = self.applied;
+            self.blocks.clear();
+            self.entries.drain(..core::mem::take(&mut self.applied_bytes));
+            if self.entries.capacity() > REUSED_BYTES_MAX {
+                self.free_spare();
+            }
         }
+    }
+
+    /// Whether enough entries have come to apply them. A log alternates between its groups every few entries, and applying them in
+    /// that order would miss the processor's cache for each.
+    pub(crate) fn has_full_run(&self) -> bool {
+        self.entries.len() >= RUN_BYTES
+    }
+
+    /// Returns how much room it holds for further entries.
+    pub(crate) fn spare_bytes(&self) -> usize {
+        self.entries.capacity() - self.entries.len()
+    }
+
+    pub(crate) fn free_spare(&mut self) {
+        self.entries = Vec::from(self.entries.as_slice());
     }
 
     /// Returns how many bytes of its entries only spare a peer the copy of the state.
@@ -177,6 +201,11 @@ impl Replayed {
     }
 
     pub(crate) fn apply_through(&mut self, through: LogIndex) {
+        self.apply_entries(through);
+        self.close_block();
+    }
+
+    fn apply_entries(&mut self, through: LogIndex) {
         let unapplied = StoredEntries::new(&self.entries[self.applied_bytes..]);
         let mut due = unapplied.take_while(|entry| entry.id().index <= through);
         loop {
@@ -192,7 +221,6 @@ impl Replayed {
                 break;
             }
         }
-        self.close_block();
     }
 
     /// Returns all its entries, oldest first.
@@ -205,7 +233,13 @@ impl Replayed {
         if self.applied_bytes < BLOCK_BYTES_MIN.max(self.entries.len() / 2) {
             return;
         }
-        let unapplied = self.entries.split_off(core::mem::take(&mut self.applied_bytes));
+        let applied_bytes = core::mem::take(&mut self.applied_bytes);
+        if self.entries.capacity() <= REUSED_BYTES_MAX {
+            self.blocks.push(Vec::from(&self.entries[..applied_bytes]));
+            self.entries.drain(..applied_bytes);
+            return;
+        }
+        let unapplied = self.entries.split_off(applied_bytes);
         let block = core::mem::replace(&mut self.entries, unapplied);
         // An allocator may ignore a request to shrink by less than half.
         let is_tight = block.capacity() - block.len() <= block.len() / 8;

@@ -159,11 +159,18 @@ impl Ring {
 
 /// Appends to a log what only the ring of its dead process has, and syncs it. Returns whether the log then has all that the
 /// process has published. If not, nothing has changed. It may be repeated, also after a crash in the middle.
-pub(crate) fn drain(mapping: &mut dyn Mapping, disk: &mut impl Disk) -> Result<bool, WalError> {
-    let (end, tail, last) = find_end(disk)?;
+///
+/// `visit` gets the records of each batch that the log has afterwards.
+pub(crate) fn drain(
+    mapping: &mut dyn Mapping,
+    disk: &mut impl Disk,
+    mut visit: impl FnMut(&[u8]),
+) -> Result<bool, WalError> {
+    let (end, tail, last) = find_end(disk, &mut visit)?;
     let Some(mut batch) = read_after(mapping, last, tail) else { return Ok(false) };
     let mut writer = Writer::open_before(disk, end, tail)?;
     if !batch.records().is_empty() {
+        visit(batch.records());
         mapping.store(DRAINED * size_of::<u64>(), signature((end.after(&batch), batch.records().len())));
         writer.append(disk, &mut batch)?;
         writer.confirm(disk)?;

@@ -122,7 +122,7 @@ impl Cluster {
     /// # Panics
     /// If the log cannot be read.
     pub fn restart_killed(&mut self, Killed { mut stopped, mut mapping, limits }: Killed) -> Saved {
-        let saved = drain_ring(&mut mapping, &mut stopped.disk).expect("it was written here");
+        let (saved, _) = drain_ring(&mut mapping, &mut stopped.disk).expect("it was written here");
         let (node, log, versions) = self.load(&stopped, saved).expect("it was written here");
         self.open_wal(node, (stopped.disk, log, versions), (mapping, limits));
         self.tell();

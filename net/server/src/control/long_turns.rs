@@ -32,6 +32,10 @@ impl LongTurns {
         // Two looks find a long turn, and the notice must arrive before a leader gives up. At the default timeouts, heartbeats
         // come more often, so this timer never fires.
         self.look_at = env.now.saturating_add(env.facts.engine.quorum_silence / 3);
+        // A load is no turn, and nobody waits for it.
+        if env.shared.is_loading.load(Ordering::Acquire) {
+            return;
+        }
         self.watches.resize_with(usize::from(env.facts.cpu_count), CpuWatch::default);
         let mut is_any_long = false;
         for ((watch, counters), cpu) in self.watches.iter_mut().zip(env.shared.all_counters()).zip(0..) {

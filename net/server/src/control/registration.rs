@@ -4,6 +4,7 @@
 //! or rejected the files in `node.data_dir`. Only then do the CPUs learn the incarnation and talk to peers.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_engine::control::consensus::Core;
@@ -104,6 +105,9 @@ impl Registration {
         if self.wake_at(core, upgrade).is_some_and(|at| at <= env.now) {
             let is_resuming_voter = self.found.is_some() && core.voter().is_some();
             self.retry_at = env.now.saturating_add(if is_resuming_voter { VOTER_RESUMES_EVERY } else { RETRY_EVERY });
+            if env.shared.is_loading.load(Ordering::Acquire) {
+                return;
+            }
             if let Err(error) = self.claim() {
                 return env.shared.fail(FailureKind::Storage, error.to_string());
             }

@@ -79,6 +79,11 @@ impl CpuThread {
         self.load = None;
     }
 
+    /// Whether [`CpuThread::wait_until_loaded`] would block.
+    pub(super) fn is_loading(&self) -> bool {
+        self.loaded.is_empty() && !self.thread.is_finished()
+    }
+
     /// Returns how many keys it has loaded.
     pub(super) fn wait_until_loaded(&self) -> Result<usize, LoadError> {
         self.loaded.recv().unwrap_or(Ok(0))

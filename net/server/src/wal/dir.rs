@@ -8,7 +8,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_engine::config::Settings;
 use quorate_engine::control::state::{Resumption, Saved};
@@ -16,7 +16,7 @@ use quorate_engine::engine::Engine;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, GroupId};
 use quorate_engine::versions::Versions;
-use quorate_engine::wal::{Heir, Mode, Recorder, Recovery, Tail, WalError};
+use quorate_engine::wal::{Heir, Mode, Recorder, Recovery, Survey, Tail, WalError};
 
 use super::disk::{EXTENSION, FileDisk, prefix_of, sync_dir};
 use super::manifest::{self, Manifest};
@@ -51,10 +51,14 @@ pub struct WalDir {
 pub struct Found {
     path: PathBuf,
     manifest: Manifest,
-    /// Whether a CPU has dropped a damaged batch. Relaxed: it is read after all CPUs have reported through a channel.
+    /// Whether a CPU has dropped a damaged batch. Relaxed: it is read after all CPUs have reported that they have loaded.
     is_damaged: Arc<AtomicBool>,
     /// The logs that have been rewritten for another number of CPUs. The stored manifest names them until the claim.
     superseded: Vec<PathBuf>,
+    /// By log, if draining the rings has read them already.
+    surveys: Vec<Option<Survey>>,
+    /// How much of the logs has been read since. Relaxed: it serves only an estimate.
+    read_bytes: Arc<AtomicU64>,
 }
 
 pub(crate) fn path_of(facts: &Facts) -> PathBuf {
@@ -72,7 +76,7 @@ impl WalDir {
         let (dir, mut manifest) = Self::lock_stopped(path)?;
         // The logs may be damaged or read-only. They then count as incomplete, and the caller reads what it can.
         let _ = rings::drain(path, &mut manifest);
-        Ok((dir, Found { path: path.to_owned(), manifest, is_damaged: Arc::default(), superseded: Vec::new() }))
+        Ok((dir, Found::new(path, manifest, Vec::new())))
     }
 
     pub fn path(&self) -> &Path {
@@ -110,14 +114,14 @@ impl WalDir {
             let remedy = format!("correct the configuration, or delete {} and restore again", self.path.display());
             return Err(LoadError { path, problem, remedy });
         }
-        self.drain_rings(&mut manifest)?;
-        Ok(Some(Found { path: self.path.clone(), manifest, is_damaged: Arc::default(), superseded: Vec::new() }))
+        let surveys = self.drain_rings(&mut manifest)?;
+        Ok(Some(Found::new(&self.path, manifest, surveys)))
     }
 
     /// Completes the logs of a killed node from their rings, and frees those.
     pub fn free_rings(path: &Path) -> Result<(), LoadError> {
         let (dir, mut manifest) = Self::lock_stopped(path)?;
-        dir.drain_rings(&mut manifest)
+        dir.drain_rings(&mut manifest).map(drop)
     }
 
     fn lock_stopped(path: &Path) -> Result<(Self, Manifest), LoadError> {
@@ -126,15 +130,16 @@ impl WalDir {
         Ok((dir, manifest.map_err(|error| LoadError::new(path, path, &error))?))
     }
 
-    fn drain_rings(&self, manifest: &mut Manifest) -> Result<(), LoadError> {
+    fn drain_rings(&self, manifest: &mut Manifest) -> Result<Vec<Option<Survey>>, LoadError> {
         let rings = manifest.rings.clone();
-        rings::drain(&self.path, manifest).map_err(|(file, error)| LoadError::new(&self.path, &file, &error))?;
+        let surveys =
+            rings::drain(&self.path, manifest).map_err(|(file, error)| LoadError::new(&self.path, &file, &error))?;
         if let Some(drained) = rings.filter(|_| manifest.rings.is_none()) {
             let stored = manifest::store(&self.path, manifest);
             stored.map_err(|error| LoadError::new(&self.path, &self.path.join(manifest::NAME), &error.into()))?;
             rings::remove_if_unused(Path::new(&drained));
         }
-        Ok(())
+        Ok(surveys)
     }
 
     /// Creates the rings of this process, after [`WalDir::find`]. Without them, acknowledgements wait for the disk.
@@ -240,6 +245,7 @@ impl WalDir {
             let saved = Recorder::save(&mut engine, &mut versions, clock::now(), &mut disk);
             ends.push(saved.map_err(|error| found.error(&disk.path(), &error.into()))?);
         }
+        found.surveys.clear();
         found.manifest = Manifest {
             cpus: facts.cpu_count,
             stamp,
@@ -264,12 +270,34 @@ impl Drop for WalDir {
 }
 
 impl Found {
+    fn new(path: &Path, manifest: Manifest, surveys: Vec<Option<Survey>>) -> Self {
+        let (is_damaged, superseded, read_bytes) = Default::default();
+        Self { path: path.to_owned(), manifest, is_damaged, superseded, surveys, read_bytes }
+    }
+
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
     pub(crate) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Whether a process of this feature version has crashed, and draining its rings has verified all logs and made them whole.
+    pub(crate) fn is_drained(&self) -> bool {
+        (self.manifest.saved == Saved::Acknowledged && !self.surveys.is_empty())
+            && self.surveys.iter().all(Option::is_some)
+            && FeatureVersion::of_nonce(self.manifest.nonce) == FeatureVersion::LATEST
+    }
+
+    /// Returns the size of the logs. Loading [drained](Found::is_drained) ones reads each byte once.
+    pub(crate) fn len_bytes(&self) -> u64 {
+        let files = logs(&self.path).filter(|path| has_stamp(path, self.manifest.stamp));
+        files.filter_map(|path| path.metadata().ok()).map(|metadata| metadata.len()).sum()
+    }
+
+    pub(crate) fn read_bytes(&self) -> u64 {
+        self.read_bytes.load(Ordering::Relaxed)
     }
 
     /// Reads and verifies the groups of a CPU for its new engine.
@@ -290,11 +318,12 @@ impl Found {
         settings: &Settings,
         is_wanted: &dyn Fn(GroupId) -> bool,
     ) -> Result<(), LoadError> {
-        let mut disk = FileDisk::new(&self.path, self.manifest.stamp, log.into());
+        let mut disk = FileDisk::new(&self.path, self.manifest.stamp, log.into()).counting(&self.read_bytes);
         let expected = self.manifest.ends.get(usize::from(log));
-        let read = match expected {
-            Some(_) => recovery.read(&mut disk, settings, is_wanted).map(|end| (end, Tail::Clean)),
-            None => recovery.read_after_crash(&mut disk, settings, is_wanted),
+        let read = match (expected, self.surveys.get(usize::from(log)).cloned().flatten()) {
+            (Some(_), _) => recovery.read(&mut disk, settings, is_wanted).map(|end| (end, Tail::Clean)),
+            (None, Some(survey)) => recovery.read_surveyed(&mut disk, survey, settings, is_wanted),
+            (None, None) => recovery.read_after_crash(&mut disk, settings, is_wanted),
         };
         let path = disk.path();
         let (end, tail) = read.map_err(|error| self.error(&path, &error))?;

@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
@@ -45,6 +47,8 @@ pub struct FileDisk {
     /// Dropping it frees the rest of the last removed file at once. So removed files do not pile up.
     shrinking: Option<Sender<()>>,
     courtesy: Option<Courtesy>,
+    /// Relaxed: it serves only an estimate.
+    read_bytes: Option<Arc<AtomicU64>>,
 }
 
 struct Open {
@@ -56,8 +60,19 @@ struct Open {
 
 impl FileDisk {
     pub fn new(dir: &Path, stamp: u64, log: u32) -> Self {
-        let (open, may_wait, shrinking, courtesy) = Default::default();
-        Self { dir: dir.to_owned(), stamp, log, extension: EXTENSION, number: 0, open, may_wait, shrinking, courtesy }
+        let (open, may_wait, shrinking, courtesy, read_bytes) = Default::default();
+        Self {
+            dir: dir.to_owned(),
+            stamp,
+            log,
+            extension: EXTENSION,
+            number: 0,
+            open,
+            may_wait,
+            shrinking,
+            courtesy,
+            read_bytes,
+        }
     }
 
     pub(crate) fn with_extension(self, extension: &'static str) -> Self {
@@ -66,6 +81,11 @@ impl FileDisk {
 
     pub(crate) fn running(self, may_wait: impl Fn() -> bool + Send + 'static) -> Self {
         Self { may_wait: Some(Box::new(may_wait)), ..self }
+    }
+
+    /// Adds the length of each read to a counter.
+    pub(crate) fn counting(self, read_bytes: &Arc<AtomicU64>) -> Self {
+        Self { read_bytes: Some(Arc::clone(read_bytes)), ..self }
     }
 
     /// Offers the processor to other threads before each read, for a reader that may share it with a node.
@@ -153,6 +173,9 @@ impl Disk for FileDisk {
 
     fn read(&mut self, file: u64, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         self.courtesy.as_mut().and_then(Courtesy::try_yield);
+        if let Some(read_bytes) = &self.read_bytes {
+            read_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        }
         self.open(file, false)?.file.read_exact_at(bytes, offset)
     }
 

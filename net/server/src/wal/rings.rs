@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use quorate_engine::control::state::Saved;
-use quorate_engine::wal::{Mapping, Ring, WalError, drain_ring};
+use quorate_engine::wal::{Mapping, Ring, Survey, WalError, drain_ring};
 use rustix::fs::{FallocateFlags, fallocate, statfs, statvfs};
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
@@ -166,12 +166,12 @@ impl Owner {
 }
 
 /// Completes the logs of a dead process from its rings. If they are whole then, `manifest` says so and names no rings. The
-/// caller may store it, and then [free](remove_if_unused) them.
+/// caller may store it, and then [free](remove_if_unused) them. Returns the surveys of the logs that it has read, by CPU.
 ///
 /// # Errors
 /// A file that cannot be used now. The rings are kept for another attempt.
-pub(super) fn drain(log_dir: &Path, manifest: &mut Manifest) -> Result<(), (PathBuf, WalError)> {
-    let Some(path) = manifest.rings.clone().map(PathBuf::from) else { return Ok(()) };
+pub(super) fn drain(log_dir: &Path, manifest: &mut Manifest) -> Result<Vec<Option<Survey>>, (PathBuf, WalError)> {
+    let Some(path) = manifest.rings.clone().map(PathBuf::from) else { return Ok(Vec::new()) };
     let _lock = match lock_for(&path, log_dir) {
         Ok(lock) => lock,
         Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -180,7 +180,7 @@ pub(super) fn drain(log_dir: &Path, manifest: &mut Manifest) -> Result<(), (Path
                 "the ring of the last process is gone, and with it any writes that were not synced; that is expected after a power \
                  cut; otherwise put node.ring_dir on a tmpfs that outlives the process and its container"
             );
-            return Ok(());
+            return Ok(Vec::new());
         }
         Err(error) => return Err((path, error.into())),
     };
@@ -189,7 +189,7 @@ pub(super) fn drain(log_dir: &Path, manifest: &mut Manifest) -> Result<(), (Path
         let ring = path.join(cpu.to_string());
         match File::options().read(true).write(true).open(&ring).and_then(|file| FileMapping::new(&file)) {
             Ok(mut mapping) => drain_ring(&mut mapping, &mut disk).map_err(|error| (disk.path(), error)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Saved::Part),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok((Saved::Part, None)),
             Err(error) => Err((ring, error.into())),
         }
     };
@@ -199,16 +199,17 @@ pub(super) fn drain(log_dir: &Path, manifest: &mut Manifest) -> Result<(), (Path
         let joined = threads.into_iter().map(|thread| thread?.join().map_err(|_| io::Error::other("it has panicked")));
         joined.map(|joined| joined.unwrap_or_else(|error| Err((log_dir.to_owned(), error.into())))).collect()
     });
-    let drained = drained.into_iter().collect::<Result<Vec<Saved>, _>>()?;
+    let drained = drained.into_iter().collect::<Result<Vec<(Saved, Option<Survey>)>, _>>()?;
+    let (drained, surveys): (Vec<_>, Vec<_>) = drained.into_iter().unzip();
     if drained.iter().any(|saved| *saved != Saved::Acknowledged) {
         tracing::warn!(
             path = %log_dir.display(),
             "the write-ahead log does not end where the ring of the last process begins: it is an older copy, or one of them is damaged"
         );
-        return Ok(());
+        return Ok(surveys);
     }
     (manifest.saved, manifest.rings) = (Saved::Acknowledged, None);
-    Ok(())
+    Ok(surveys)
 }
 
 /// Returns the size of each of `count` rings. If they can, they leave half of `free_bytes`, which their replacements would need.

@@ -10,7 +10,7 @@ use itertools::Either;
 
 use super::scan::{self, Step};
 use super::sorted::SortedKeys;
-use super::{Item, digest_of_key};
+use super::{Item, Kv, digest_of_key};
 use crate::util::sync::hardware::touch_bucket;
 
 pub(super) const HASHED_LEN_MAX: usize = 1024;
@@ -65,6 +65,29 @@ impl Default for SlotKeys {
 
 fn hash_of(item: &Item) -> u64 {
     digest_of_key(item.key())
+}
+
+impl Kv {
+    /// Makes room for `len` keys in each slot that has any.
+    pub(crate) fn grow_tables(&mut self, len: usize) {
+        for table in self.hashed_tables().filter(|table| !table.is_empty()) {
+            table.reserve(len.min(hashed_len_max()).saturating_sub(table.len()), hash_of);
+        }
+    }
+
+    /// Frees the room in tables that are mostly empty.
+    pub(crate) fn shrink_tables(&mut self) {
+        for table in self.hashed_tables().filter(|table| table.num_buckets() > 4 * table.len()) {
+            table.shrink_to_fit(hash_of);
+        }
+    }
+
+    fn hashed_tables(&mut self) -> impl Iterator<Item = &mut HashTable<Item>> {
+        self.tables.iter_mut().filter_map(|keys| match keys {
+            SlotKeys::Hashed(table) => Some(table),
+            SlotKeys::Sorted(_) => None,
+        })
+    }
 }
 
 impl SlotKeys {

@@ -38,6 +38,24 @@ fn assert_answer(bytes: &[u8], expected: Answer<'_>) {
 }
 
 #[test]
+fn only_tables_with_keys_get_room_ahead_and_they_can_return_it() {
+    let mut kv = empty();
+    apply(&mut kv, 0, set(b"a", b"1"));
+    let capacities = |kv: &Kv| {
+        [b"a", b"b"].map(|key| match kv.table(slot_of(key)) {
+            SlotKeys::Hashed(table) => table.capacity(),
+            SlotKeys::Sorted(_) => panic!("it has few keys"),
+        })
+    };
+    kv.grow_tables(100);
+    assert!(matches!(capacities(&kv), [100..200, 0]));
+    kv.shrink_tables();
+    assert!(matches!(capacities(&kv), [1..16, 0]));
+    assert!(kv.item(b"a").is_some());
+    kv.check();
+}
+
+#[test]
 fn the_digest_function_is_fixed() {
     let mut kv = empty();
     assert_eq!(kv.digest(), 0);

@@ -9,9 +9,10 @@ use crate::storage::wal::files::{Disk, read_batches};
 use crate::storage::wal::record::{Head, visit_records};
 use crate::util::flat::FlatMap;
 
-/// The checkpoints of a log, numbered from 1 in the order in which they begin.
-#[derive(Default)]
-pub(super) struct Survey {
+/// The checkpoints of a log, numbered from 1 in the order in which they begin, and the size of its entries.
+#[derive(Clone, Debug, Default)]
+pub struct Survey {
+    entries_bytes: usize,
     begun_count: u64,
     listed: Vec<GroupId>,
     unfinished: FlatMap<GroupId, u64>,
@@ -21,14 +22,29 @@ pub(super) struct Survey {
 impl Survey {
     pub(super) fn read(disk: &mut impl Disk) -> Result<Self, WalError> {
         let mut survey = Self::default();
-        read_batches(disk, |records| {
-            visit_records(records, |head, _| {
-                survey.handle(head);
-                Ok(())
-            })
-        })?;
-        survey.handle(Head::Start);
-        Ok(survey)
+        read_batches(disk, |records| survey.add(records))?;
+        Ok(survey.finish())
+    }
+
+    /// Takes the records of the next batch.
+    pub(super) fn add(&mut self, records: &[u8]) -> Result<(), WalError> {
+        visit_records(records, |head, body| {
+            if matches!(head, Head::Entries { .. }) {
+                self.entries_bytes = self.entries_bytes.saturating_add(body.len());
+            }
+            self.handle(head);
+            Ok(())
+        })
+    }
+
+    pub(super) fn finish(mut self) -> Self {
+        self.handle(Head::Start);
+        self
+    }
+
+    /// Returns the size of all entries but those that begin a checkpoint.
+    pub(super) fn entries_bytes(&self) -> usize {
+        self.entries_bytes
     }
 
     /// Returns the groups that the log ends with.

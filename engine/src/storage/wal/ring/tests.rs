@@ -7,6 +7,18 @@ use crate::testing::mapping::MemoryMapping;
 
 const HALF_BYTES: usize = 6000;
 
+/// Drains a ring, and checks that the visitor has seen what the log holds afterwards.
+fn drain(mapping: &mut MemoryMapping, disk: &mut MemoryDisk) -> Result<bool, WalError> {
+    let (mut visited, mut stored) = (Vec::<u8>::new(), Vec::<u8>::new());
+    let is_whole = super::drain(mapping, disk, |records| visited.extend_from_slice(records))?;
+    read_batches(disk, |records| {
+        stored.extend_from_slice(records);
+        Ok(())
+    })?;
+    assert!(visited == stored, "{} bytes were visited, and {} are stored", visited.len(), stored.len());
+    Ok(is_whole)
+}
+
 /// A process that records a stream of bytes as a recorder does.
 struct Process {
     mapping: MemoryMapping,

@@ -78,7 +78,7 @@ impl SharedRing {
 }
 
 fn drain(mapping: &MemoryMapping, disk: &mut MemoryDisk) -> Saved {
-    drain_ring(&mut mapping.reopened(), disk).expect("it was written here")
+    drain_ring(&mut mapping.reopened(), disk).expect("it was written here").0
 }
 
 /// Returns the records of all batches.
