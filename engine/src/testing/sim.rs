@@ -109,12 +109,12 @@ pub(super) use workloads::machines::Subject;
 use workloads::moves;
 pub use workloads::moves::MOVE_SEEDS;
 use workloads::pipelines;
-pub use workloads::pipelines::ROUTER_SEEDS;
 pub use workloads::pipelines::failovers::{
     a_late_copy_of_a_resent_write_is_refused, a_local_read_sees_every_acknowledged_write,
     a_pipeline_outlives_its_leader, a_read_at_the_leaders_node_keeps_its_place_without_an_entry,
     a_read_keeps_its_place_between_writes_through_a_failover,
 };
+pub use workloads::pipelines::{ORDER_SEEDS, ROUTER_SEEDS};
 pub use workloads::quorums::QUORUM_SEEDS;
 pub use workloads::relays::RELAY_SEEDS;
 use workloads::stops;
@@ -155,6 +155,8 @@ pub struct Report {
     pub simulated_ns: u64,
     /// Keys whose history neither the log-order check nor the linearizability search could decide.
     pub undecided: u64,
+    /// Requests of ordered connections whose order was checked.
+    pub ordered: usize,
     /// The coverage points reached.
     pub sometimes: BTreeSet<&'static str>,
     /// A digest of all events.
@@ -411,7 +413,8 @@ impl Sim {
             nodes: FlatMap::new(),
             links,
             clients,
-            pipelines: pipelines::Pipelines::new(plan.pipelines, plan.names, Rng::with_seed(seed ^ 0x919e_119e)),
+            pipelines: pipelines::Pipelines::new(plan.pipelines, plan.names, Rng::with_seed(seed ^ 0x919e_119e))
+                .with_order(plan.has(Feature::OrderedConnections)),
             workers: Workers::new(plan.workers, plan.names, Rng::with_seed(seed ^ 0x3024_e250))
                 .with_sketches(plan.has(Feature::Bitmaps), plan.config.chunk_bytes),
             histories: Histories::new(),

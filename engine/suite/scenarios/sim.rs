@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_engine::testing::sim::{self, Drill, Layout, Mode, STORM_SEEDS, SWARM_SEEDS, run};
+use quorate_engine::testing::sim::{self, Drill, Layout, Mode, ORDER_SEEDS, STORM_SEEDS, SWARM_SEEDS, run};
 
 /// Coverage points that few seeds reach, each with the features that make it likely.
 const RARE_POINTS: &[(&str, &[&str])] = &[
@@ -57,6 +57,21 @@ fn search(features: &[&str], missing: &mut BTreeSet<&str>, is_done: impl Fn(&BTr
         let report = run(seed, Mode::Core);
         missing.retain(|point| !report.sometimes.contains(point));
     }
+}
+
+/// Runs seeds with ordered connections and these features, until the order of `request_count` requests has been checked.
+fn check_order(features: &[&str], request_count: usize) {
+    let (mut seeds, mut checked) = (sim::seeds_with(ORDER_SEEDS.start, features).take(100), 0);
+    while checked < request_count {
+        let seed = seeds.next().unwrap_or_else(|| panic!("only {checked} requests took effect with {features:?}"));
+        println!("seed {seed}, for {features:?}");
+        checked += run(seed, Mode::Core).ordered;
+    }
+}
+
+#[test]
+fn ordered_connections_keep_their_order_through_crashes_and_partitions() {
+    check_order(&["crashes", "partitions", "takeovers", "!losses", "!distances", "!partial partitions"], 500);
 }
 
 #[test]
@@ -223,6 +238,14 @@ mod extended {
         let reports = sim::seeds_with(SWARM_SEEDS.start, &features).take(50).map(|seed| run(seed, Mode::Core));
         let reaching = reports.filter(|report| points.iter().all(|point| report.sometimes.contains(point)));
         assert_eq!(reaching.take(5).count(), 5, "fewer than one seed in ten");
+    }
+
+    #[test]
+    #[ignore = "slow; `.ci/run seeds` runs it"]
+    fn ordered_connections_keep_their_order_with_any_quorum_and_kind_of_read() {
+        for feature in ["quorums", "five nodes", "local reads", "cutovers", "async log", "consensus", "losses"] {
+            check_order(&[feature], 2_000);
+        }
     }
 
     fn run_in_every_layout(drill: Drill) {

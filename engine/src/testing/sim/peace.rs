@@ -145,6 +145,7 @@ impl Sim {
         self.check_relays();
         self.check_versions();
         self.check_workers();
+        self.check_order();
         self.revive_writes();
         for client in &mut self.clients {
             client.lose(LossGen::MAX, None, &mut self.histories);

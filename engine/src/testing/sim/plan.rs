@@ -170,6 +170,7 @@ impl Plan {
             (Feature::Transactions, Plan::add_transactors),
             (Feature::Events, Plan::add_producers),
             (Feature::Pipelines, Plan::add_pipelines),
+            (Feature::OrderedConnections, |plan, _| plan.partitions = plan.partitions.max(2)),
             (Feature::Relays, |plan, _| plan.allow_bursts()),
             (Feature::Machines, Plan::add_callers),
             (Feature::Collections, Plan::add_workers),

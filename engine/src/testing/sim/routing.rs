@@ -38,6 +38,8 @@ pub(super) struct Operation {
     pub(super) chain: Chain,
     /// Whether the client caches the answer.
     pub(super) is_tracked: bool,
+    /// Whether its connection has set `CLIENT ORDERED ON`: it begins when all earlier requests have been answered.
+    pub(super) is_ordered: bool,
     /// Of a blocking command: its parts for other slots, and when its client leaves.
     pub(super) later_parts: Vec<Vec<u8>>,
     pub(super) leaves_after_ns: Option<u64>,
@@ -115,6 +117,11 @@ impl Connections {
     }
 
     pub(super) fn wake_at(&self, now: Instant) -> Option<Instant> {
+        let may_go_on =
+            |it: &Connection| it.in_flight.is_empty() && it.input.front().is_some_and(|next| next.is_ordered);
+        if self.clients.values().any(may_go_on) {
+            return Some(now);
+        }
         let is_waiting = self.clients.values().any(|it| it.in_flight.len() + it.input.len() > 0);
         earlier(is_waiting.then(|| now.saturating_add(POLL_INTERVAL)), self.caches.wake_at())
     }
@@ -241,7 +248,7 @@ impl Performer<'_> {
     fn begin_next(&mut self, shard: &mut Shard<Origin>, client: usize) -> Option<()> {
         let Connection { session, reads, input, in_flight, leaves_at } = self.connections.client(client);
         let Operation { sequence, bytes, level, chain, is_tracked, later_parts, leaves_after_ns, .. } =
-            input.front()?.clone();
+            input.front().filter(|next| !next.is_ordered || in_flight.is_empty())?.clone();
         let slot = slot_of(Command::decode(&bytes).expect("a command").routing_key());
         let task = Task { level, ..Task::new(shard.table().group_of(slot), slot, &bytes) };
         let oldest = in_flight.keys().next().map_or(sequence, |oldest| *oldest);

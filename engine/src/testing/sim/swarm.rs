@@ -21,7 +21,7 @@ pub const SWARM_SEEDS: Range<u64> = 100_000_000..u64::MAX;
 /// [`SWARM_SEEDS`] that are this far apart have the same plan, and differ in the timing of its requests and faults.
 pub const PLAN_PERIOD: u64 = 10_000_000_000;
 
-const FORCED: [(Range<u64>, Feature); 12] = [
+const FORCED: [(Range<u64>, Feature); 13] = [
     (super::TRANSACTION_SEEDS, Feature::Transactions),
     (super::EVENT_SEEDS, Feature::Events),
     (super::VERSION_SEEDS, Feature::Versions),
@@ -34,6 +34,7 @@ const FORCED: [(Range<u64>, Feature); 12] = [
     (super::RELAY_SEEDS, Feature::Relays),
     (super::MACHINE_SEEDS, Feature::Machines),
     (super::COLLECTION_SEEDS, Feature::Collections),
+    (super::ORDER_SEEDS, Feature::OrderedConnections),
 ];
 
 macro_rules! features {
@@ -156,6 +157,8 @@ features! {
     SlewedClocks "slewed clocks" Percent(25), needs [LeaseRaces], excludes [WildClocks];
     /// A process that ends tells the others, unless its host ends too.
     ExitNotices "exit notices" Percent(40), excludes [Sparse, Upgrade];
+    /// Only its own seeds have it. Its check needs the final value of each key in memory.
+    OrderedConnections "ordered connections" Percent(0), needs [Pipelines], excludes [ReadThrough];
 }
 
 struct Row {
@@ -289,7 +292,7 @@ mod tests {
 
     #[test]
     fn every_feature_is_drawn_and_left_out() {
-        for row in ROWS.iter().filter(|row| row.feature != Feature::FixedLeaders) {
+        for row in ROWS.iter().filter(|row| row.odds != Odds::Percent(0)) {
             let first_with = |name: &str| features(seeds_with(0, &[name]).next().unwrap());
             assert!(first_with(row.name).contains(&row.name));
             assert!(!first_with(&format!("!{}", row.name)).contains(&row.name));

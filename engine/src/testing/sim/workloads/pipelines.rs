@@ -1,9 +1,11 @@
 //! Clients that pipeline appends and reads over one connection to any node, through the [router](crate::testing::sim::routing).
 //!
 //! Each key has one writer, which appends its bytes 0, 1, 2, …; all clients read it. So a value lists the writes that took
-//! effect, in their order, and each read can be judged when its reply arrives.
+//! effect, in their order, and each read can be judged when its reply arrives. In [`ORDER_SEEDS`] the connections are
+//! ordered, and the whole history is also [checked across keys](order) at the end.
 
 pub(in crate::testing::sim) mod failovers;
+mod order;
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -13,7 +15,7 @@ use fastrand::Rng;
 use crate::base::ids::{NodeId, ReplicaId, Slot};
 use crate::base::slots::slot_of;
 use crate::group::Level;
-use crate::machine::answer::Answer;
+use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::{Command, Flags, Op};
 use crate::machine::leases::lease::LeaseVerb;
 use crate::shard::{Chain, Code, Failed, Position};
@@ -24,9 +26,12 @@ use crate::testing::sim::routing::{Operation, Outcome};
 use crate::testing::sim::swarm::Feature;
 use crate::testing::sim::{Event, Sim};
 use crate::util::flat::FlatMap;
+use order::{AfterUnknown, End, History, RequestId, Values, Verb, Violation};
 
 /// The seeds whose clients also send pipelines through the router, if there is a consistent core.
 pub const ROUTER_SEEDS: core::ops::Range<u64> = 6_000_000..7_000_000;
+/// The seeds whose pipelines use ordered connections, if there is a consistent core.
+pub const ORDER_SEEDS: core::ops::Range<u64> = 14_000_000..15_000_000;
 
 pub(in crate::testing::sim) const CHAIN_REFUSED: &str = "a write was refused because its chain had broken";
 
@@ -79,6 +84,9 @@ pub(in crate::testing::sim) struct Pipelines {
     names: Names,
     /// Earlier keys predate an accepted loss, and are no longer checked.
     first_key: usize,
+    /// Whether the connections have set `CLIENT ORDERED ON`.
+    is_ordered: bool,
+    history: History,
 }
 
 #[derive(Debug)]
@@ -169,7 +177,11 @@ impl Pipelines {
             has_chains: false,
         });
         let keys = (0..2 * count).map(|key| KeyRecord { writer: key / 2, ..KeyRecord::default() });
-        Self { clients: clients.collect(), keys: keys.collect(), names, first_key: 0 }
+        Self { clients: clients.collect(), keys: keys.collect(), names, ..Self::default() }
+    }
+
+    pub(in crate::testing::sim) fn with_order(self, is_ordered: bool) -> Self {
+        Self { is_ordered, ..self }
     }
 
     /// Moves all clients to new keys.
@@ -201,7 +213,7 @@ impl Pipelines {
     /// Draws a client's next request.
     fn draw(&mut self, client: usize, write_percent: u8, takes_leases: bool) -> Operation {
         let all: Vec<usize> = self.clients.iter().flat_map(|other| other.keys).collect();
-        let Pipeline { rng, first, pending, keys, has_chains, .. } = &mut self.clients[client];
+        let Pipeline { rng, connected_at, first, pending, keys, has_chains, .. } = &mut self.clients[client];
         let (sequence, own) = (*first + pending.len() as u64, &mut keys[rng.usize(..2)]);
         let (mut bytes, mut level, mut chain) = (Vec::new(), Level::Commit, Chain::NONE);
         if takes_leases && rng.u8(..) == 0 {
@@ -225,6 +237,11 @@ impl Pipelines {
             }
             self.keys[key].writes.push((sequence, None));
             pending.push_back(Pending::Write { key, byte });
+            self.history.record_sent(
+                RequestId { client, sequence },
+                *connected_at,
+                Verb::Append { key, byte: value[0] },
+            );
         } else {
             let key = if rng.bool() { *own } else { all[rng.usize(..all.len())] };
             let record = &self.keys[key];
@@ -232,9 +249,34 @@ impl Pipelines {
             let (known_len, sent_len) = (record.longest.len(), record.writes.len());
             let acknowledged = (0..sent_len).filter(|byte| record.is_done(*byte)).collect();
             pending.push_back(Pending::Read { key, known_len, acknowledged, sent_len });
+            self.history.record_sent(RequestId { client, sequence }, *connected_at, Verb::Get { key });
         }
         let is_tracked = client == TRACKING_CLIENT && matches!(pending.back(), Some(Pending::Read { .. }));
-        Operation { client, sequence, bytes, level, chain, is_tracked, later_parts: Vec::new(), leaves_after_ns: None }
+        let (is_ordered, later_parts) = (self.is_ordered, Vec::new());
+        Operation { client, sequence, bytes, level, chain, is_tracked, is_ordered, later_parts, leaves_after_ns: None }
+    }
+
+    /// Ends a client's connection, and with it the requests that have no outcome.
+    fn disconnect(&mut self, client: usize) {
+        let Pipeline { first, pending, outcomes, .. } = &self.clients[client];
+        let end = *first + pending.len() as u64;
+        let lost: Vec<u64> = (*first..end).filter(|sequence| !outcomes.contains_key(sequence)).collect();
+        for sequence in lost {
+            self.history.record_end(RequestId { client, sequence }, End::Disconnected);
+            self.receive(client, sequence, Outcome::Failed(Failed::unknown(Code::Timeout, "disconnected")));
+        }
+        self.clients[client].connected_at = end;
+    }
+
+    /// Takes an outcome that a dying node did not send. If that was a refusal, the next write may have run without this one.
+    pub(in crate::testing::sim) fn record_unsent(&mut self, client: usize, sequence: u64, outcome: &Outcome) {
+        if !matches!(outcome, Outcome::Done(..)) {
+            self.history.record_end(RequestId { client, sequence }, end_of(outcome));
+        }
+    }
+
+    fn key_name(&self, key: usize) -> String {
+        self.names.key(&format!("p{key}"))
     }
 
     /// Takes an outcome, and judges the replies that are now in order. Returns whether a read saw a write that was in flight.
@@ -245,6 +287,7 @@ impl Pipelines {
         let mut saw_in_flight = false;
         outcomes.insert(sequence, outcome);
         while let Some(outcome) = outcomes.remove(first) {
+            self.history.record_end(RequestId { client, sequence: *first }, end_of(&outcome));
             *first += 1;
             match (pending.pop_front().expect("an outcome has a request"), outcome) {
                 (Pending::Write { key, .. } | Pending::Read { key, .. }, _) if key < self.first_key => {}
@@ -258,7 +301,7 @@ impl Pipelines {
                 }
                 (Pending::Read { key, known_len, acknowledged, sent_len }, Outcome::Done(at, answer)) => {
                     observed.insert(slot_of_key(key), at);
-                    let value = if let Some((Answer::Bulk(value), _)) = Answer::read(&answer) { value } else { &[] };
+                    let value = value_in(&answer);
                     let (record, has) = (&mut self.keys[key], |byte| value.iter().any(|at| usize::from(*at) == byte));
                     record.check_value(value);
                     let is_current = value.len() >= known_len && acknowledged.iter().all(|byte| has(*byte));
@@ -284,12 +327,48 @@ impl Pipelines {
     }
 }
 
+/// Returns the value in the answer to a `GET`. That of a missing key is empty.
+fn value_in(answer: &[u8]) -> &[u8] {
+    if let Some((Answer::Bulk(value), _)) = Answer::read(answer) { value } else { &[] }
+}
+
+fn end_of(outcome: &Outcome) -> End {
+    match outcome {
+        Outcome::Done(_, answer) => End::Done(value_in(answer).to_vec()),
+        Outcome::Accepted(_) => End::Accepted,
+        Outcome::Failed(Failed { may_have_run: true, .. }) => End::Unknown,
+        Outcome::Failed(_) => End::Refused,
+    }
+}
+
 impl Sim {
+    /// Fails unless the requests of ordered connections took effect in their order. The cluster must be at rest.
+    pub(in crate::testing::sim) fn check_order(&mut self) {
+        if self.pipelines.is_ordered {
+            // An ordered connection begins its next request after any reply, even if that leaves a write undecided.
+            let verdict = self.judge_order(AfterUnknown::Released);
+            self.report.ordered = verdict.unwrap_or_else(|violation| panic!("{violation}"));
+        }
+    }
+
+    /// Checks the history since the last accepted loss against the values at the leaders, as if all connections were ordered.
+    fn judge_order(&self, after_unknown: AfterUnknown) -> Result<usize, Violation> {
+        let final_value = |key: usize| {
+            let (name, mut answer) = (self.pipelines.key_name(key), Vec::new());
+            let (group, read) = (self.owner_of(name.as_bytes()), Command::new(Op::Get, name.as_bytes()));
+            let engine = self.nodes[&self.leader_of(group)].engine().expect("each leader is up");
+            engine.peek(group, &read, &mut AnswerSink::into(&mut answer)).expect("a leader at rest has its keys");
+            (key, value_in(&answer).to_vec())
+        };
+        let values: Values = (self.pipelines.first_key..self.pipelines.keys.len()).map(final_value).collect();
+        self.pipelines.history.check(&values, after_unknown)
+    }
+
     /// Has a client send its next burst, or connect to another node if its own has crashed.
     pub(in crate::testing::sim) fn pipeline(&mut self, client: usize) {
-        let Pipeline { rng, node, first, pending, outcomes, has_chains, .. } = &mut self.pipelines.clients[client];
+        let Pipeline { rng, node, pending, has_chains, .. } = &mut self.pipelines.clients[client];
         // A move may break a chain. This client does not retry, and without faults no write may fail.
-        *has_chains = client == CHAINING_CLIENT && !self.plan.has(Feature::NoFaults);
+        *has_chains = client == CHAINING_CLIENT && !self.plan.has(Feature::NoFaults) && !self.pipelines.is_ordered;
         let up = |id: NodeId| {
             let node = &self.nodes[&id];
             node.engine().map(|_| ReplicaId { node: id, incarnation: node.incarnation })
@@ -305,17 +384,8 @@ impl Sim {
             }
             Some(_) => {}
             None => {
-                let end = *first + pending.len() as u64;
-                let lost: Vec<u64> = (*first..end).filter(|sequence| !outcomes.contains_key(sequence)).collect();
                 *node = up(NodeId(rng.u16(1..=self.plan.nodes)));
-                for sequence in lost {
-                    self.pipelines.receive(
-                        client,
-                        sequence,
-                        Outcome::Failed(Failed::unknown(Code::Timeout, "disconnected")),
-                    );
-                }
-                self.pipelines.clients[client].connected_at = end;
+                self.pipelines.disconnect(client);
             }
         }
         if !self.is_healed || !self.pipelines.is_idle() {

@@ -199,6 +199,7 @@ impl Workers {
             level,
             chain: Chain::NONE,
             is_tracked: false,
+            is_ordered: false,
             later_parts,
             leaves_after_ns,
         }

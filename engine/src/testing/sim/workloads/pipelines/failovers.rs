@@ -5,6 +5,8 @@ mod attached_reads;
 #[cfg(test)]
 mod chains;
 #[cfg(test)]
+mod connection_order;
+#[cfg(test)]
 mod fault_budget;
 #[cfg(test)]
 mod large_packets;

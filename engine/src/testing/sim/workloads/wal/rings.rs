@@ -120,6 +120,11 @@ impl Sim {
 
     /// Ends a process that has died at a write to its ring. `sent` is what its turn had sent before that.
     pub(in crate::testing::sim) fn end_mid_write(&mut self, id: NodeId, sent: Vec<Sent>) {
+        for sent in &sent {
+            if let Sent::Outcome { client, sequence, outcome } = sent {
+                self.pipelines.record_unsent(*client, *sequence, outcome);
+            }
+        }
         // Only messages to peers, and without a gap: nothing has observed the turn, so its replies could not be judged.
         let is_message = |sent: &Sent| matches!(sent, Sent::Parcel { .. } | Sent::Lost | Sent::Note(_));
         sent.into_iter().take_while(is_message).for_each(|sent| self.dispatch(sent));

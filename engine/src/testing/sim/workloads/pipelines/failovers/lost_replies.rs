@@ -36,7 +36,17 @@ impl Story {
         writes.push((sequence, None));
         command.encode_into(&mut bytes);
         let (level, chain, later_parts) = (Level::Commit, Chain::NONE, Vec::new());
-        Operation { client: 0, sequence, bytes, level, chain, is_tracked: false, later_parts, leaves_after_ns: None }
+        Operation {
+            client: 0,
+            sequence,
+            bytes,
+            level,
+            chain,
+            is_tracked: false,
+            is_ordered: false,
+            later_parts,
+            leaves_after_ns: None,
+        }
     }
 
     pub(super) fn submit(&mut self, command: &Command<'_>) {
