@@ -564,7 +564,7 @@ impl Engine {
 
     #[inline(never)]
     fn handle_timer(&mut self, now: Instant, timer: Timer) {
-        let (Timer::Waiter(group, _) | Timer::Chunk(group)) = timer;
+        let (Timer::Waiter(group, _) | Timer::Chunk(group) | Timer::Hold(group)) = timer;
         if let Some(position) = self.position(group) {
             self.mark_dirty(position);
             self.guard_routine(position, |group, shared| group.on_timer(shared, now, timer));
@@ -574,13 +574,14 @@ impl Engine {
     /// Makes room in the log: the oldest segment whose entries are all applied goes. Returns whether there was one.
     fn release_oldest(&mut self) -> bool {
         let may_lose = |group: &Group| !group.holds_back_oldest();
-        if self.release_applied(may_lose) {
+        let is_spare = |group: &Group| !group.holds_back_oldest() && !group.is_oldest_unread();
+        if self.release_applied(is_spare) {
             return true;
         }
         // What is committed can be applied now, rather than at the end of the turn.
         self.apply_for_room();
         // Entries that are held back go last, because their follower then needs a snapshot.
-        self.release_applied(may_lose) || self.release_applied(|_| true)
+        self.release_applied(is_spare) || self.release_applied(may_lose) || self.release_applied(|_| true)
     }
 
     #[inline]

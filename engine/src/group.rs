@@ -597,6 +597,10 @@ impl Group {
             Timer::Waiter(_, key) => leading.fail_waiter(shared, key, Cause::Timeout(now)),
             // The end of the turn sends it.
             Timer::Chunk(_) => {}
+            Timer::Hold(_) => {
+                leading.leader.replication.release_commits();
+                leading.advance_commit(shared, now);
+            }
         }
     }
 

@@ -1,5 +1,7 @@
 //! Resumes the groups of a CPU from a [write-ahead log](crate::shard::wal), and gives out and restores [backups](crate::shard::wal::backup).
 
+use core::time::Duration;
+
 use super::Engine;
 use crate::base::ids::{GroupId, ReplicaId};
 use crate::base::scheduler::Job;
@@ -8,7 +10,7 @@ use crate::base::time::Instant;
 use crate::group::Trigger;
 use crate::group::{Group, GroupBackup, SavedGroup, WallClock};
 use crate::storage::replica::Replica;
-use crate::storage::wal::backup::PageError;
+use crate::storage::wal::backup::{HOLD_MAX, LogCursor, Mark, PageError};
 use crate::storage::wal::{Batch, Heir, WalError};
 
 impl Engine {
@@ -33,10 +35,29 @@ impl Engine {
         let position = self.position(group).ok_or(PageError::NotLeader)?;
         self.mark_dirty(position);
         let slice = self.shared.scheduler.enter(Job::Backup);
-        let read =
-            self.guard_for(Trigger::Request, position, |group, shared| group.read_backup(shared, now, cursor, page));
+        let read = match cursor.and_then(LogCursor::decode) {
+            Some(cursor) => self.guard_routine_for(Trigger::Request, position, |group, shared| {
+                group.read_backup_log(shared, now, cursor, page)
+            }),
+            None => {
+                self.guard_for(Trigger::Request, position, |group, shared| group.read_backup(shared, now, cursor, page))
+            }
+        };
         self.shared.scheduler.leave(slice);
         read.unwrap_or(Err(PageError::NotLeader))
+    }
+
+    /// Has the groups that are led here commit nothing that is appended from now on, for the [cut](crate::shard::wal::backup::Cut)
+    /// of a backup. That ends by itself after `limit`, and within a second.
+    pub fn hold_commits(&mut self, now: Instant, limit: Duration) {
+        self.groups.iter_mut().for_each(|group| group.hold_commits(&mut self.shared, now, limit.min(HOLD_MAX)));
+    }
+
+    /// Ends the holds that began at `since`. Returns the marks of those that have lasted until now, for
+    /// [`Cut::add`](crate::shard::wal::backup::Cut::add).
+    pub fn release_commits(&mut self, now: Instant, since: Instant) -> Vec<u8> {
+        let marks = self.groups.iter_mut().filter_map(|group| group.release_commits(&mut self.shared, now, since));
+        postcard::to_vec(&marks.collect::<Vec<Mark>>()).expect("plain data")
     }
 
     /// Seeds a group of a new engine from backups that have each of its slots once.

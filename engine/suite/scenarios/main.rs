@@ -1,6 +1,7 @@
 //! Tests of the engine through its public API, one subject a module. They share a binary to keep the build short.
 
 mod automata;
+mod backups;
 mod caches;
 mod changes;
 mod coherent_reads;

@@ -251,12 +251,18 @@ impl Asker {
     /// # Errors
     /// See [`AskError`]; an error of the command is a reply.
     pub fn receive(&mut self) -> Result<Reply, AskError> {
+        self.send()?;
+        self.read_reply(0)
+    }
+
+    /// Sends what was added.
+    pub(super) fn send(&mut self) -> Result<(), AskError> {
         if !self.output.is_empty() {
             let sent = self.stream.get_mut().write_all(&self.output);
             self.output.clear();
             sent.map_err(|error| self.failure(error))?;
         }
-        self.read_reply(0)
+        Ok(())
     }
 
     fn read_reply(&mut self, depth: usize) -> Result<Reply, AskError> {

@@ -114,6 +114,8 @@ fn every_command_is_refused_to_a_user_without_permission() {
         "log read",
         "backup.read",
         "backup.keys",
+        "backup.hold",
+        "backup.release",
         "lease list",
         "lease keepalive",
         "waitlist list",

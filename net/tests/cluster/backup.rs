@@ -2,11 +2,13 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::daemons::{Cluster, Shape, quorate, until};
 use crate::leases::{field, granted};
 use crate::load::Load;
 use crate::membership::verb;
+use crate::rebalancing::Stop;
 use crate::resp::Reply;
 use crate::stopping::{ask, assert_all_but_the_lease, copy_dir, saved, terminate, unpack_fixture, write_everything};
 
@@ -68,6 +70,36 @@ fn a_backup_under_load_and_a_split_restores_everything_twice_with_growing_tokens
         assert!(matches!((&earlier, &version), (Reply::Int(earlier), Reply::Int(later)) if later > earlier));
         cluster.assert_equal(&ALL);
     }
+}
+
+#[test]
+fn a_backup_holds_a_prefix_of_the_writes_of_one_client() {
+    const KEY_COUNT: usize = 200;
+    let mut cluster = Cluster::start(&Shape::three().core(&ALL).partitions(16).cpus(&[1, 2, 2]).patient());
+    let backup = cluster.folder().join("backup");
+    let line = |write: usize| format!("SET key{} {write}", write % KEY_COUNT);
+    (0..KEY_COUNT).for_each(|write| assert_eq!(ask(&cluster, 1, &line(write)), Reply::ok()));
+    let (mut client, is_stopped, count) = (cluster.connect(1), AtomicBool::new(false), AtomicUsize::new(KEY_COUNT));
+    let (count_before, (code, output)) = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_stopped.load(Ordering::Relaxed) {
+                let line = line(count.load(Ordering::Relaxed));
+                until("it is written", || (client.ask_line(&line) == Reply::ok()).then_some(()));
+                count.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+        let _stop = Stop(&is_stopped);
+        (count.load(Ordering::Relaxed), verb(&cluster, &["backup", text(&backup)], 2))
+    });
+    assert_eq!(code, 0, "{output}");
+    assert_eq!(run(&["backup", "verify", text(&backup)]).0, 0);
+    recreate(&mut cluster, &ALL, &backup, "restored");
+    let write_in = |key| ask(&cluster, 1, &format!("GET key{key}")).text().parse::<usize>().expect("a number");
+    let mut writes: Vec<usize> = (0..KEY_COUNT).map(write_in).collect();
+    writes.sort();
+    let end = writes[KEY_COUNT - 1] + 1;
+    assert!(end >= count_before, "it ends at {end} of {count_before} writes");
+    assert_eq!(writes, (end - KEY_COUNT..end).collect::<Vec<_>>());
 }
 
 #[test]

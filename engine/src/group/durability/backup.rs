@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex};
 use crate::base::time::Instant;
-use crate::group::{Group, SavedGroup, Shared, Source};
+use crate::group::{Group, Role, SavedGroup, Shared, Source};
 use crate::machine::collections::shares_value;
 use crate::machine::command::Command;
 use crate::machine::snapshot::{Damaged, SnapshotCursor, SnapshotSender};
@@ -16,10 +16,13 @@ use crate::protocol::entry::{EntryKind, StoredEntries};
 use crate::storage::wal::Batch;
 use crate::storage::wal::backup::PageError;
 use crate::storage::wal::record::{Beginning, Head, entry_id};
+use crate::util::sync::pool::Pool;
 
-const PAGE_BYTES: usize = 256 << 10;
+pub(super) const PAGE_BYTES: usize = 256 << 10;
 /// A page takes so many bytes of the state even in a turn without budget, so that a backup ends beside any load.
 const CHUNK_BYTES: usize = 16 << 10;
+/// A log is kept for a backup while it has at most this fraction of the log memory, or four segments.
+const KEPT_LOG_DIVISOR: usize = 64;
 
 #[derive(Serialize, Deserialize)]
 struct Cursor {
@@ -90,16 +93,14 @@ impl Group {
             }
         };
         while last.index < applied.index && page.records().len() < PAGE_BYTES {
-            let (log, first) = (&self.replica.log, last.index.next());
-            let (commit, _) = log.piece(&shared.pool, first..=applied.index, PAGE_BYTES);
-            let entries = log.bytes(&shared.pool, first..=commit).expect("a piece is contiguous");
+            let entries;
+            (last, entries) = self.push_entries(&shared.pool, last.index, applied.index, page);
             // A replica that was copied or restarted has entries that it never ran.
             if !self.replica.state.keys().has_shared() && has_share(entries) {
                 return Err(PageError::Cursor);
             }
-            page.push(&Head::Entries { group, after: last.index, commit }, |out| out.extend_from_slice(entries));
-            last = EntryId { epoch: log.epoch_at(&shared.pool, commit).expect("it is in the log"), index: commit };
         }
+        self.record_backup_reader(shared, last.index);
         // A leader whose state turns out to be corrupt steps down.
         if last == applied && self.fill_page(shared, &mut keys, page).map_err(|Damaged| PageError::NotLeader)? {
             self.record_description(shared, now, page);
@@ -128,6 +129,34 @@ impl Group {
         self.seed(shared, &mut sources.iter_mut().collect::<Vec<_>>(), 0);
     }
 
+    /// Whether it has applied this entry, and still has all later ones.
+    pub(super) fn can_continue_after(&self, pool: &Pool, entry: EntryId) -> bool {
+        entry.index <= self.replica.applied.index && self.replica.log.epoch_at(pool, entry.index) == Some(entry.epoch)
+    }
+
+    /// Adds a record with at least one of the applied entries behind `after`. Returns the last one, and the bytes of all.
+    pub(super) fn push_entries<'a>(
+        &self,
+        pool: &'a Pool,
+        after: LogIndex,
+        through: LogIndex,
+        page: &mut Batch,
+    ) -> (EntryId, &'a [u8]) {
+        let (log, first) = (&self.replica.log, after.next());
+        let (commit, _) = log.piece(pool, first..=through, PAGE_BYTES);
+        let entries = log.bytes(pool, first..=commit).expect("a piece is contiguous");
+        page.push(&Head::Entries { group: self.id(), after, commit }, |out| out.extend_from_slice(entries));
+        (EntryId { epoch: log.epoch_at(pool, commit).expect("it is in the log"), index: commit }, entries)
+    }
+
+    /// Records the last entry that a backup has.
+    pub(super) fn record_backup_reader(&mut self, shared: &Shared, last: LogIndex) {
+        let bytes_max = (shared.settings.log_bytes / KEPT_LOG_DIVISOR).max(4 * shared.settings.segment_bytes);
+        if let Role::Leader(leader) = &mut self.role {
+            leader.replication.record_backup_reader(last, bytes_max);
+        }
+    }
+
     /// Adds at least one chunk of the state. Returns whether that has ended.
     fn fill_page(&mut self, shared: &mut Shared, keys: &mut SnapshotSender, page: &mut Batch) -> Result<bool, Damaged> {
         let end = page.records().len() + PAGE_BYTES;
@@ -145,9 +174,7 @@ impl Group {
 
     fn parse_cursor(&self, shared: &mut Shared, cursor: &[u8]) -> Option<(EntryId, SnapshotSender)> {
         let (Cursor { group, entry, keys }, ticket) = postcard::take_from_bytes(cursor).ok()?;
-        let is_known = group == self.id()
-            && entry.1 <= self.replica.applied.index
-            && self.replica.log.epoch_at(&shared.pool, entry.1) == Some(entry.0);
+        let is_known = group == self.id() && self.can_continue_after(&shared.pool, entry_id(entry));
         let sender = if keys.is_empty() {
             shared.backups.take((group, self.promise), postcard::from_bytes(ticket).ok()?)?
         } else if self.replica.state.keys().has_shared() {

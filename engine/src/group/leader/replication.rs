@@ -12,6 +12,7 @@
 //! # Source
 //! `docs/replication.md`, "Leaders".
 
+mod backup;
 mod change;
 mod commit;
 mod comparison;
@@ -39,6 +40,7 @@ use crate::group::replication::progress::{Peer, Progress};
 use crate::group::waiting::earliest;
 use crate::storage::replica::Replica;
 use crate::util::sync::pool::Pool;
+use backup::ForBackup;
 use change::LiveChange;
 use comparison::Dispute;
 use lazy::Backlog;
@@ -71,6 +73,8 @@ pub(in crate::group) struct Replication {
     own_fault: Option<Box<OwnFault>>,
     /// How much of its own log counts toward a quorum. `None` until its epoch is on disk; it sends nothing until then.
     synced: Option<Synced>,
+    /// The last entry that it may commit. Only a backup lowers it, for a moment.
+    commit_max: LogIndex,
     /// Whether the core wants to retire the group: see [`cutover`](crate::group::takeover::cutover).
     is_closing: bool,
     /// Whether members refuse this leader because they have promised a later epoch.
@@ -98,6 +102,7 @@ pub(in crate::group) struct Replication {
     outgoing_epoch: Option<Epoch>,
     /// Until it is active: the sealed members whose leases it waits for, and when those end.
     awaited_grants: Vec<(ReplicaId, Instant)>,
+    backup: ForBackup,
 }
 
 /// The last entry and the last renewal that a leader's write-ahead log has, in its ring or synced.
@@ -136,6 +141,7 @@ impl Replication {
             quorum_check: QuorumCheck::Passed,
             own_fault: None,
             synced: Synced::initial(has_wal),
+            commit_max: backup::UNLIMITED,
             is_closing: false,
             is_refused: false,
             wants_lease: false,
@@ -150,6 +156,7 @@ impl Replication {
             renew_from: Instant(0),
             outgoing_epoch: None,
             awaited_grants: Vec::new(),
+            backup: ForBackup::default(),
         }
     }
 

@@ -98,4 +98,6 @@ pub(crate) enum Timer {
     Waiter(GroupId, WaiterKey),
     /// The next chunk of a snapshot may be sent.
     Chunk(GroupId),
+    /// A backup has not released the commits in time.
+    Hold(GroupId),
 }

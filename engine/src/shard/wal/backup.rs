@@ -1,4 +1,4 @@
-//! Backups. That of a group is a log with one checkpoint, which its leader gives out page by page.
+//! Backups. That of a group is a log with one checkpoint, which its leader gives out page by page, and the entries up to a [`Cut`].
 //!
 //! # Source
 //! `docs/storage.md`, "Backups".
@@ -10,7 +10,7 @@ use crate::group::SavedGroup;
 use crate::machine::custom::{Instances, Machines};
 
 pub use crate::group::GroupBackup;
-pub use crate::storage::wal::backup::{Floors, PageError};
+pub use crate::storage::wal::backup::{Cut, Floors, PageError, Position};
 
 impl GroupBackup {
     /// Reads it, and compares its state with the digest that the leader had.

@@ -45,6 +45,8 @@ pub struct FileDisk {
     /// Dropping it frees the rest of the last removed file at once. So removed files do not pile up.
     shrinking: Option<Sender<()>>,
     courtesy: Option<Courtesy>,
+    /// See [`FileDisk::unsynced`].
+    is_unsynced: bool,
 }
 
 struct Open {
@@ -56,8 +58,19 @@ struct Open {
 
 impl FileDisk {
     pub fn new(dir: &Path, stamp: u64, log: u32) -> Self {
-        let (open, may_wait, shrinking, courtesy) = Default::default();
-        Self { dir: dir.to_owned(), stamp, log, extension: EXTENSION, number: 0, open, may_wait, shrinking, courtesy }
+        let (open, may_wait, shrinking, courtesy, is_unsynced) = Default::default();
+        Self {
+            dir: dir.to_owned(),
+            stamp,
+            log,
+            extension: EXTENSION,
+            number: 0,
+            open,
+            may_wait,
+            shrinking,
+            courtesy,
+            is_unsynced,
+        }
     }
 
     pub(crate) fn with_extension(self, extension: &'static str) -> Self {
@@ -72,6 +85,12 @@ impl FileDisk {
     #[must_use]
     pub fn yielding(self) -> Self {
         Self { courtesy: Some(Courtesy::default()), ..self }
+    }
+
+    /// Syncs no file. That is for a log which counts only once another `FileDisk` has synced it, as that of a backup.
+    #[must_use]
+    pub fn unsynced(self) -> Self {
+        Self { is_unsynced: true, ..self }
     }
 
     /// Returns the file that was used last, which is the one that an error is about.
@@ -171,7 +190,7 @@ impl Disk for FileDisk {
                 allocated => Ok(allocated?),
             }
         })?;
-        self.open(file, true)?.file.sync_all()
+        if self.is_unsynced { Ok(()) } else { self.open(file, true)?.file.sync_all() }
     }
 
     fn write(&mut self, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
@@ -194,7 +213,7 @@ impl Disk for FileDisk {
     }
 
     fn sync(&mut self, file: u64) -> io::Result<()> {
-        self.open(file, true)?.file.sync_data()
+        if self.is_unsynced { Ok(()) } else { self.open(file, true)?.file.sync_data() }
     }
 
     fn remove(&mut self, file: u64) -> io::Result<()> {

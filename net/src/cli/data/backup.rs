@@ -1,6 +1,7 @@
 //! `quorate backup`: copies a running cluster into a directory, or verifies such a copy.
 
 pub(in crate::cli) mod catalog;
+mod logs;
 mod salvage;
 mod source;
 pub(in crate::cli) mod unstored;
@@ -11,12 +12,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow};
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_engine::ids::Slot;
 use quorate_engine::machine::custom::Machines;
 use quorate_engine::slots::SLOT_COUNT;
 use quorate_server::io::random::random_id;
 
 use self::catalog::Catalog;
+use self::logs::Logs;
 use self::source::Source;
 use super::replay::tally::grouped;
 use crate::cli::endpoint::ConnectArgs;
@@ -84,13 +85,15 @@ fn create(dir: &Path, endpoint: &ConnectArgs) -> Result<Catalog, Failure> {
     let (mut source, report) = Source::connect(endpoint)?;
     create_empty(dir).map_err(failed)?;
     let id = random_id().context("cannot draw an id").map_err(failed)?;
-    let (mut catalog, bar) = (Catalog::new(dir, id, report.cluster, source.partitions()?), progress("backing up"));
-    while let Some(slot) = catalog.next_slot() {
-        bar.set_position(slot.0.into());
-        let slots = source.copy_group(slot, |first: Slot| catalog.begin_group(first))?;
+    let mut catalog = Catalog::new(dir, id, report.cluster, source.partitions()?);
+    let (groups, core_keys) = Logs::new(&catalog).write(&mut source)?;
+    catalog.record_moment();
+    let bar = progress("verifying");
+    for slots in groups {
         catalog.add_group(slots).map_err(failed)?;
+        bar.set_position(slots.last.0.into());
     }
-    catalog.finish(source.core_keys()?).map_err(failed)?;
+    catalog.finish(core_keys).map_err(failed)?;
     Ok(catalog)
 }
 

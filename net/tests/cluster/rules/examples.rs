@@ -105,7 +105,10 @@ pub(super) const WITHOUT_EXAMPLE: Exceptions = &[
     ),
     ("core.del core.get core.set core.watch", "the consistent core has keys of its own, outside of the groups"),
     ("sm|share sm|shared sm|unshare", "a shared definition belongs to no key, and a machine keeps its copy"),
-    ("backup.keys backup.read vv|conflicts vv|sync", "they are an operator's, and change no key"),
+    (
+        "backup.hold backup.keys backup.read backup.release vv|conflicts vv|sync",
+        "they are an operator's, and change no key",
+    ),
     ("lease|keepalive", "it names a holder, and only extends the leases that it has"),
 ];
 

@@ -58,7 +58,7 @@ impl Replication {
             }
             Status::Serving { view } => (view, write_quorum),
         };
-        let held = self.held(replica, quorum);
+        let held = self.held(replica, quorum).min(self.commit_max);
         if held <= replica.commit || held < view {
             return None;
         }

@@ -1,4 +1,6 @@
-//! `BACKUP.READ` and `BACKUP.KEYS`, from which `quorate backup` assembles a backup.
+//! The commands from which `quorate backup` assembles a backup.
+
+use std::time::Duration;
 
 use quorate_engine::control::keyspace::{KEY_BYTES_MAX, Page};
 use quorate_engine::ids::Slot;
@@ -25,6 +27,16 @@ static ROWS: &[CommandRow] = &[
         .args(&[Argument::string("after")])
         .handler(&Handler(read_keys))
         .needs(|_, check| only([READ_ALL], check)),
+    row("backup.hold", 2, &[Flags::ADMIN])
+        .docs("0.1.0", "O(N)", "Holds the commits of the groups that this thread leads, for at most a second. Returns a ticket.")
+        .args(&[Argument::integer("milliseconds")])
+        .handler(&Handler(hold))
+        .needs(|_, check| only([READ_ALL], check)),
+    row("backup.release", 2, &[Flags::ADMIN])
+        .docs("0.1.0", "O(N)", "Ends a hold. Returns where the logs ended when it began, for the groups that were still held.")
+        .args(&[Argument::integer("ticket")])
+        .handler(&Handler(release))
+        .needs(|_, check| only([READ_ALL], check)),
 ];
 
 fn read_page(cx: &mut Context<'_>, args: Args<'_>) -> Served {
@@ -40,6 +52,22 @@ fn read_page(cx: &mut Context<'_>, args: Args<'_>) -> Served {
         out.bulk(&cursor.unwrap_or_default());
         out.bulk(page.records());
     });
+    Ok(())
+}
+
+fn hold(cx: &mut Context<'_>, args: Args<'_>) -> Served {
+    cx.env().check_started()?;
+    let limit_ms: u64 = parse(&args[1]).ok_or("ERR syntax error; use BACKUP.HOLD milliseconds")?;
+    let ticket = cx.hold_commits(Duration::from_millis(limit_ms));
+    cx.reply(|out| out.bulk(ticket.to_string().as_bytes()));
+    Ok(())
+}
+
+fn release(cx: &mut Context<'_>, args: Args<'_>) -> Served {
+    cx.env().check_started()?;
+    let ticket: u64 = parse(&args[1]).ok_or("ERR syntax error; use BACKUP.RELEASE ticket")?;
+    let marks = cx.release_commits(ticket);
+    cx.reply(|out| out.bulk(&marks));
     Ok(())
 }
 

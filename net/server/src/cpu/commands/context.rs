@@ -225,6 +225,17 @@ impl<'a> Context<'a> {
         Ok(self.shard.engine_mut().read_backup(self.front.env.now, (group, cursor), page)?)
     }
 
+    /// Holds the commits of the groups that this CPU leads. Returns the ticket that releases them.
+    pub(crate) fn hold_commits(&mut self, limit: Duration) -> u64 {
+        self.shard.engine_mut().hold_commits(self.front.env.now, limit);
+        self.front.env.now.0
+    }
+
+    /// Releases them. Returns the marks of the groups that were still held.
+    pub(crate) fn release_commits(&mut self, ticket: u64) -> Vec<u8> {
+        self.shard.engine_mut().release_commits(self.front.env.now, quorate_engine::time::Instant(ticket))
+    }
+
     /// Damages a string on this replica. Returns whether there is one.
     pub(crate) fn corrupt(&mut self, key: &[u8], damage: Damage) -> bool {
         let group = self.table().group_of(slot_of(key));

@@ -1,7 +1,7 @@
 //! The directory of a backup: a log for each group, named by its first slot, and a [manifest](quorate_server::wal::manifest) that is written last.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -12,8 +12,8 @@ use quorate_engine::control::state::{JUMP, Saved};
 use quorate_engine::ids::Slot;
 use quorate_engine::machine::custom::Machines;
 use quorate_engine::slots::{SLOT_COUNT, SlotRange};
+use quorate_engine::wal::WalError;
 use quorate_engine::wal::backup::{Floors, GroupBackup};
-use quorate_engine::wal::{Disk as _, WalError};
 use quorate_server::wal::disk::FileDisk;
 use quorate_server::wal::manifest;
 use serde::{Deserialize, Serialize};
@@ -62,26 +62,13 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// Returns the first slot that it does not have yet.
-    pub(super) fn next_slot(&self) -> Option<Slot> {
-        Some(Slot(self.groups.last().map_or(0, |(slots, _)| slots.last.0 + 1))).filter(|slot| slot.0 < SLOT_COUNT)
+    /// Dates the backup to now.
+    pub(super) fn record_moment(&mut self) {
+        self.began_ms = now_ms();
     }
 
-    /// Returns the disk for the group that begins at a slot, which must be [next](Self::next_slot). If it is an earlier one, groups have
-    /// been merged meanwhile: those that the new one overlaps are dropped, and `None` is returned.
-    pub(super) fn begin_group(&mut self, first: Slot) -> io::Result<Option<FileDisk>> {
-        let is_next = self.next_slot() == Some(first);
-        while let Some((slots, _)) = self.groups.pop_if(|(slots, _)| slots.last >= first) {
-            self.unstored.pop();
-            self.lacking.remove(&slots.first);
-            self.disk(slots.first).remove(0)?;
-        }
-        Ok(is_next.then(|| self.disk(first)))
-    }
-
-    /// Verifies the log that has been written for these slots, and lists it.
-    pub(super) fn add_group(&mut self, slots: Option<SlotRange>) -> anyhow::Result<()> {
-        let Some(slots) = slots else { return Ok(()) };
+    /// Verifies the log that has been written for the next slots, and lists it.
+    pub(super) fn add_group(&mut self, slots: SlotRange) -> anyhow::Result<()> {
         let group = self.check_group(slots, &Machines::default())?;
         self.floors = self.floors.max(group.floors());
         self.unstored.push(Unstored::of(&group));
@@ -153,7 +140,8 @@ impl Catalog {
         Saved::Backup { id: !self.id, floors: self.floors.advanced_by(jump) }
     }
 
-    fn disk(&self, first: Slot) -> FileDisk {
+    /// Returns the disk of the group that begins at a slot.
+    pub(super) fn disk(&self, first: Slot) -> FileDisk {
         FileDisk::new(&self.dir, self.id, first.0.into())
     }
 }

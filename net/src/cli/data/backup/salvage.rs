@@ -50,9 +50,9 @@ pub(super) fn run(machines: &Machines, Arguments { dir, from, accept_loss }: &Ar
     let mut catalog = Catalog::new(dir, id, manifests[0].cluster.clone(), manifests[0].partitions);
     for group in groups {
         let slots = group.slots();
-        let mut disk = catalog.begin_group(slots.first)?.expect("the groups have every slot once, in order");
+        let mut disk = catalog.disk(slots.first);
         group.write(&mut disk).with_context(|| format!("cannot write {}", disk.path().display()))?;
-        catalog.add_group(Some(slots))?;
+        catalog.add_group(slots)?;
     }
     // Earlier restores have advanced the versions of core keys as far as the incarnations.
     let version = manifests.iter().map(|manifest| manifest.replica.incarnation.0).max().unwrap_or_default();

@@ -1,0 +1,54 @@
+//! What a leader does for a [backup](crate::shard::wal::backup) in progress: it holds its commits for a moment, and prefers to keep
+//! the entries that the backup reads next.
+
+use super::Replication;
+use crate::base::ids::LogIndex;
+use crate::base::time::Instant;
+use crate::storage::log::Log;
+use crate::util::wheel::TimerId;
+
+/// The greatest index that a leader may commit while it holds nothing.
+pub(super) const UNLIMITED: LogIndex = LogIndex(u64::MAX);
+
+#[derive(Clone, Copy, Debug, Default, Hash)]
+pub(super) struct ForBackup {
+    /// When the hold began, and the timer that ends it.
+    hold: Option<(Instant, TimerId)>,
+    /// The last entry that the backup has, and the bytes up to which the log is kept for it.
+    reader: Option<(LogIndex, usize)>,
+}
+
+impl Replication {
+    /// Commits nothing behind `last` from now on. It must not be holding already.
+    pub(in crate::group) fn hold_commits(&mut self, now: Instant, last: LogIndex, timer: TimerId) {
+        (self.commit_max, self.backup.hold) = (last, Some((now, timer)));
+    }
+
+    /// Returns when it began to hold its commits, if it holds them.
+    pub(in crate::group) fn holds_since(&self) -> Option<Instant> {
+        self.backup.hold.map(|(since, _)| since)
+    }
+
+    /// Ends the hold, if there is one. Returns the last entry before it, and its timer.
+    pub(in crate::group) fn release_commits(&mut self) -> Option<(LogIndex, TimerId)> {
+        let (_, timer) = self.backup.hold.take()?;
+        Some((core::mem::replace(&mut self.commit_max, UNLIMITED), timer))
+    }
+
+    /// Records the last entry that a backup has. It counts only while the log has that entry and at most `log_bytes_max`.
+    pub(in crate::group) fn record_backup_reader(&mut self, last: LogIndex, log_bytes_max: usize) {
+        self.backup.reader = Some((last, log_bytes_max));
+    }
+
+    /// Whether a backup has yet to read a part of the oldest segment of a short log.
+    ///
+    /// Segments are freed in the order in which they were begun. Beside a busy group, that of a quiet one would go as soon as it is
+    /// full, with entries that were appended a moment ago.
+    pub(in crate::group) fn is_oldest_unread(&self, log: &Log) -> bool {
+        self.backup.reader.is_some_and(|(last, bytes_max)| {
+            (log.base().index..log.last()).contains(&last)
+                && log.len_bytes() <= bytes_max
+                && !log.can_release_oldest(last)
+        })
+    }
+}
