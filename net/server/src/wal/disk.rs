@@ -49,6 +49,8 @@ pub struct FileDisk {
     courtesy: Option<Courtesy>,
     /// Relaxed: it serves only an estimate.
     read_bytes: Option<Arc<AtomicU64>>,
+    /// See [`FileDisk::unsynced`].
+    is_unsynced: bool,
 }
 
 struct Open {
@@ -60,7 +62,7 @@ struct Open {
 
 impl FileDisk {
     pub fn new(dir: &Path, stamp: u64, log: u32) -> Self {
-        let (open, may_wait, shrinking, courtesy, read_bytes) = Default::default();
+        let (open, may_wait, shrinking, courtesy, read_bytes, is_unsynced) = Default::default();
         Self {
             dir: dir.to_owned(),
             stamp,
@@ -72,6 +74,7 @@ impl FileDisk {
             shrinking,
             courtesy,
             read_bytes,
+            is_unsynced,
         }
     }
 
@@ -92,6 +95,12 @@ impl FileDisk {
     #[must_use]
     pub fn yielding(self) -> Self {
         Self { courtesy: Some(Courtesy::default()), ..self }
+    }
+
+    /// Syncs no file. That is for a log which counts only once another `FileDisk` has synced it, as that of a backup.
+    #[must_use]
+    pub fn unsynced(self) -> Self {
+        Self { is_unsynced: true, ..self }
     }
 
     /// Returns the file that was used last, which is the one that an error is about.
@@ -194,7 +203,7 @@ impl Disk for FileDisk {
                 allocated => Ok(allocated?),
             }
         })?;
-        self.open(file, true)?.file.sync_all()
+        if self.is_unsynced { Ok(()) } else { self.open(file, true)?.file.sync_all() }
     }
 
     fn write(&mut self, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
@@ -217,7 +226,7 @@ impl Disk for FileDisk {
     }
 
     fn sync(&mut self, file: u64) -> io::Result<()> {
-        self.open(file, true)?.file.sync_data()
+        if self.is_unsynced { Ok(()) } else { self.open(file, true)?.file.sync_data() }
     }
 
     fn remove(&mut self, file: u64) -> io::Result<()> {
