@@ -20,8 +20,6 @@ second_tier() {
     local targets only_perf status=0
     targets="$(second_tier_targets)"
     build_examples
-    # A sink in `behind` mode runs at nice 19. Beside other tests at nice 0, it would get a hundredth of a processor.
-    renice -n 10 "$BASHPID" >/dev/null || true
     # The excluded package has a `scenarios` too, which is in the first tier.
     cargo test --workspace --exclude quorate-engine-suite --no-fail-fast $targets | tee "$builds/second-tier.log" || status=1
     [ $status = 0 ] || grep -A 3 "^thread .* panicked at" "$builds/second-tier.log" | cut -c 1-400 >"$epilogue" || true
