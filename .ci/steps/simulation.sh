@@ -18,6 +18,8 @@ long_seeds() {
     "$builds/debug/quorate-sim" --first 100000100 --seeds 1350 & running+=($!)
     # Some rare faults need long runs of few features.
     "$sim" --with sparse --first 100030000 --seeds 1000 & running+=($!)
+    # Ordered connections.
+    "$sim" --first 14000000 --seeds 500 & running+=($!)
     "$sim" --strict --fixed-leaders --first 1 --seeds 300 & running+=($!)
     for one in "${running[@]}"; do wait "$one"; done
 }
