@@ -150,7 +150,7 @@ pub(crate) fn run_rounds(count: u32, report: &mut Report, measure: impl Fn(u32) 
     report_rows(&rounds, report)
 }
 
-/// Reports the medians of each figure, and of its ratio to the baseline.
+/// Reports the medians of each figure and of its ratio to the baseline, and the ratio of each round.
 fn report_rows(rounds: &[Vec<Row>], report: &mut Report) -> Result<()> {
     let mut reported = Vec::new();
     for &(figure, _, baseline, _) in rounds.iter().flatten() {
@@ -160,10 +160,16 @@ fn report_rows(rounds: &[Vec<Row>], report: &mut Report) -> Result<()> {
         reported.push((figure, baseline));
         let rows = || rounds.iter().flatten().filter(|row| (row.0, row.2) == (figure, baseline));
         let of = |value: fn(&Row) -> f64| Ratio::of(&rows().map(value).collect::<Vec<_>>());
-        let (ours, theirs, ratio) = (of(|row| row.1), of(|row| row.3), of(|row| row.1 / row.3));
-        let line = format!("{figure}: {:.0}, {baseline} {:.0}, ratio {ratio}", ours.median, theirs.median);
-        let object =
-            json!({"figure": figure, "value": ours, "baseline": baseline, "baseline_value": theirs, "ratio": ratio});
+        let ratios: Vec<f64> = rows().map(|row| row.1 / row.3).collect();
+        let (ours, theirs, ratio) = (of(|row| row.1), of(|row| row.3), Ratio::of(&ratios));
+        let line = format!(
+            "{figure}: {:.0}, {baseline} {:.0}, ratio {ratio}, by round {ratios:.2?}",
+            ours.median, theirs.median
+        );
+        let object = json!({
+            "figure": figure, "value": ours, "baseline": baseline, "baseline_value": theirs,
+            "ratio": ratio, "round_ratios": ratios,
+        });
         report.show_object(&object, &line)?;
     }
     Ok(())

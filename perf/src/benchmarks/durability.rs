@@ -71,10 +71,7 @@ impl Trial {
         drop(nodes);
         let (_, async_rate, nodes) = of_mode("async")?;
         let async_loads = self.measure_loads(&nodes)?;
-        let large = NativeDriver::with_keys(nodes.native(1), LARGE_WINDOW, LARGE_VALUE.to_vec(), LARGE_KEYS)?;
-        let mut large = Generator::new(Box::new(large), OsClock::start());
-        let large_rate = self.comparison.measure(&mut large, Arrival::Window(LARGE_WINDOW))?.per_second;
-        drop((large, nodes));
+        drop(nodes);
         let (sync_p50, sync_rate, nodes) = of_mode("sync")?;
         let mut rows = self.watch_checkpoints(&nodes)?;
         drop(nodes);
@@ -86,11 +83,7 @@ impl Trial {
         let loads = async_loads.into_iter().zip(memory_loads);
         rows.extend(loads.map(|((name, ours), (_, theirs))| (name, ours, "memory", theirs)));
         if let Some(server) = self.valkey.find().map(Program::new) {
-            let (_processes, _folder, primary) =
-                redis::serve_appending(TempFolder::new_in(&self.dir())?, (&server, harness), 2)?;
-            let mut generator = resp_generator(RespDriver::connect(&primary, 1, LARGE_VALUE, Promise::Reply)?);
-            let theirs = self.comparison.measure(&mut generator, Arrival::Window(LARGE_WINDOW))?.per_second;
-            rows.push(("async, 4 KiB, window 64, writes/s", large_rate, "Valkey appendonly", theirs));
+            rows.push(self.compare_large_values((&server, harness))?);
         }
         let setup = Setup::three(harness, Some(WINDOW));
         if let Some(server) = find_program("etcd") {
@@ -104,6 +97,21 @@ impl Trial {
             rows.push(("sync, window 512, writes/s", sync_rate, "Valkey WAITAOF", theirs));
         }
         Ok(rows)
+    }
+
+    /// Both systems hold only the keys that are written, since each copies all its data from time to time.
+    fn compare_large_values(&self, (server, harness): (&Program, &Path)) -> Result<Row> {
+        let rate = |mut generator: Generator<OsClock>| {
+            anyhow::Ok(self.comparison.measure(&mut generator, Arrival::Window(LARGE_WINDOW))?.per_second)
+        };
+        let nodes = self.start(harness, "async", LARGE_KEYS)?;
+        let driver = NativeDriver::with_keys(nodes.native(1), LARGE_WINDOW, LARGE_VALUE.to_vec(), LARGE_KEYS)?;
+        let ours = rate(Generator::new(Box::new(driver), OsClock::start()))?;
+        drop(nodes);
+        let (_processes, _folder, primary) =
+            redis::serve_appending(TempFolder::new_in(&self.dir())?, (server, harness), 2)?;
+        let theirs = rate(resp_generator(RespDriver::connect(&primary, 1, LARGE_VALUE, Promise::Reply)?))?;
+        Ok(("async, 4 KiB, window 64, writes/s", ours, "Valkey appendonly", theirs))
     }
 
     /// Returns the figures in which the default mode is compared with `memory`, each with its name.
