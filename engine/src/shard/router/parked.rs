@@ -133,6 +133,7 @@ impl<O> Parked<O> {
             !queue.is_empty()
         });
         self.bytes -= taken.iter().map(ParkedTask::len_bytes).sum::<usize>();
+        self.small_bytes -= taken.iter().map(ParkedTask::small_bytes).sum::<usize>();
         taken
     }
 }
@@ -140,7 +141,7 @@ impl<O> Parked<O> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::{NodeId, Slot};
+    use crate::base::ids::{LogIndex, NodeId, Slot};
     use crate::machine::command::{Command, Op};
     use crate::shard::router::lanes::Lanes;
     use crate::shard::router::{Effect, Task};
@@ -212,6 +213,16 @@ mod tests {
         assert_eq!((0..100).filter(|_| parked.insert(GROUP, ParkedTask { resend, ..small() })).count(), 20);
         assert_eq!(core::iter::from_fn(|| parked.pop_until(GROUP, Instant(1))).count(), 31);
         assert!(parked.insert(GROUP, small()));
+    }
+
+    #[test]
+    fn taking_the_blocking_requests_frees_their_room() {
+        let (mut parked, mut bytes) = (Parked::new(), Vec::new());
+        Command::touched_behind(LogIndex(1), core::time::Duration::from_secs(60)).encode_into(&mut bytes);
+        let task = StoredTask::of(&Task::new(GROUP, Slot(0), &bytes));
+        assert!(parked.insert(GROUP, ParkedTask { task, ..request(1, b"") }));
+        assert_eq!(parked.take_blocking().len(), 1);
+        assert_eq!((parked.is_empty(), parked.bytes, parked.small_bytes), (true, 0, 0));
     }
 
     #[test]
