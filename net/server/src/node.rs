@@ -375,10 +375,8 @@ impl Node {
 
     /// Waits for the CPUs. After a crash, a core node starts its control thread [shortly before](loading) they finish.
     fn finish_loading(&mut self, birth: Birth, found: &Found, binder: &Binder) -> Result<(), StartError> {
-        let lead = 2 * self.facts.settings.replication().suspicion;
-        if (birth == Birth::Join && found.is_drained() && store_of(&self.facts).0.exists())
-            && loading::wait_until_near_end(found, &self.threads, lead)
-        {
+        if birth == Birth::Join && found.is_drained() && store_of(&self.facts).0.exists() {
+            loading::wait_until_near_end(found, &self.threads, 2 * self.facts.settings.replication().suspicion);
             self.shared.is_loading.store(true, Ordering::Release);
             self.start_control(birth, Some(found.clone()), binder.clone())?;
         }

@@ -3,6 +3,10 @@
 use std::fs;
 use std::path::Path;
 
+use quorate::config::Config;
+use quorate::node::{Birth, Node};
+use quorate_server::wal::manifest::{self, Manifest};
+
 use crate::daemons::{Cluster, Shape, quorate, until};
 use crate::durability::{kill_and_start, write_to_disk};
 use crate::lean::Member;
@@ -71,6 +75,29 @@ fn a_killed_embedded_member_keeps_its_writes() {
         assert_eq!((incarnation(&cluster, 1), cluster.loss_gen_of_a_reply(1)), (1, 0));
         count = counted;
     }
+}
+
+/// Node 3 restarts inside this process, which holds it at the end of its load. Node 1 has no majority without it.
+#[test]
+fn a_killed_core_node_votes_while_it_loads_and_claims_its_data_only_afterwards() {
+    let mut cluster = Cluster::start(&three());
+    assert_eq!(ask(&cluster, 3, "SET k kept"), Reply::ok());
+    let before = incarnation(&cluster, 3);
+    cluster.kill_together(&[2, 3]);
+    let config = fs::read_to_string(cluster.folder().join("node-3.toml")).unwrap();
+    let settings = Config::from_text("node.toml", &(config + "[balance]\nfollow_clients = false\n")).build().unwrap();
+    let started = Node::builder(settings).start_then(Birth::Join, |_| {
+        until("the core decides", || {
+            matches!(cluster.connect(1).ask(&["CORE.SET", "k", "v"]), Reply::Int(_)).then_some(())
+        });
+        let Manifest { next_nonce, rings, .. } = manifest::load(&saved(&cluster, 3)).unwrap();
+        assert_eq!((next_nonce, rings), (None, None), "it is neither claimed nor taken over");
+    });
+    let node = started.unwrap();
+    start(&mut cluster, &[2]);
+    until("the manifest names the new rings", || cluster.node(3).rings());
+    assert_eq!((ask(&cluster, 3, "GET k"), incarnation(&cluster, 3)), (Reply::bulk("kept"), before));
+    node.stop();
 }
 
 #[test]

@@ -13,16 +13,14 @@ use crate::wal::dir::Found;
 const ELAPSED_MIN: Duration = Duration::from_millis(50);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// Waits until the load that has just begun is likely to end within `lead`. Returns `false` if it has ended before.
-pub(super) fn wait_until_near_end(found: &Found, threads: &[CpuThread], lead: Duration) -> bool {
+/// Waits until the load that has just begun has ended, or is likely to end within `lead`.
+pub(super) fn wait_until_near_end(found: &Found, threads: &[CpuThread], lead: Duration) {
     let (began, len_bytes) = (clock::now(), found.len_bytes());
-    while threads.iter().any(CpuThread::is_loading) {
-        if is_near_end((found.read_bytes(), len_bytes), clock::now().since(began), lead) {
-            return true;
-        }
+    while threads.iter().any(CpuThread::is_loading)
+        && !is_near_end((found.read_bytes(), len_bytes), clock::now().since(began), lead)
+    {
         std::thread::sleep(LOOK_EVERY);
     }
-    false
 }
 
 fn is_near_end((read_bytes, len_bytes): (u64, u64), elapsed: Duration, lead: Duration) -> bool {
