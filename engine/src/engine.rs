@@ -564,7 +564,7 @@ impl Engine {
 
     #[inline(never)]
     fn handle_timer(&mut self, now: Instant, timer: Timer) {
-        let (Timer::Waiter(group, _) | Timer::Chunk(group) | Timer::Hold(group)) = timer;
+        let (Timer::Waiter(group, _) | Timer::Chunk(group) | Timer::Hold(group) | Timer::IdleBackup(group)) = timer;
         if let Some(position) = self.position(group) {
             self.mark_dirty(position);
             self.guard_routine(position, |group, shared| group.on_timer(shared, now, timer));

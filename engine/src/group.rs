@@ -601,6 +601,7 @@ impl Group {
                 leading.leader.replication.release_commits();
                 leading.advance_commit(shared, now);
             }
+            Timer::IdleBackup(_) => leading.leader.replication.forget_backup_reader(),
         }
     }
 

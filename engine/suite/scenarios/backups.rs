@@ -158,7 +158,7 @@ fn the_mark_of_a_deposed_leader_is_never_confirmed_and_its_successor_continues_t
 }
 
 #[test]
-fn a_quiet_group_keeps_its_unread_entries_beside_a_busy_one_until_the_reader_stops() {
+fn a_quiet_group_keeps_its_unread_entries_beside_a_busy_one_while_its_log_is_short() {
     let mut cluster = Cluster::start(1, 2, 1, 1, short_log(64));
     cluster.run_for(5);
     let (quiet, busy) = (key_in(&cluster, G, 0), key_in(&cluster, GroupId(1), 0));
@@ -172,4 +172,17 @@ fn a_quiet_group_keeps_its_unread_entries_beside_a_busy_one_until_the_reader_sto
     // The busy group turns the whole log over between any two pages.
     (0..10).for_each(|_| assert_eq!(write(2, 100), Ok(None)));
     assert_eq!(write(40, 100), Err(PageError::Cursor));
+}
+
+#[test]
+fn no_entries_are_kept_for_a_backup_that_has_ended() {
+    let mut cluster = Cluster::start(1, 2, 1, 1, short_log(64));
+    cluster.run_for(5);
+    let (quiet, busy) = (key_in(&cluster, G, 0), key_in(&cluster, GroupId(1), 0));
+    let mut reader = Reader::copy(&mut cluster, G);
+    (0..10).for_each(|_| cluster.write(&quiet, &[7; 200]));
+    cluster.run_for(2_100);
+    (0..100).for_each(|_| cluster.write(&busy, &[7; 800]));
+    let cursor = reader.position.cursor();
+    assert_eq!(reader.read(&mut cluster, A, Some(cursor)), Err(PageError::Cursor));
 }

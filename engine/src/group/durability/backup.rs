@@ -4,10 +4,13 @@
 //! A page has about [`PAGE_BYTES`] of entries, or else the remaining entries and at most that much of the state. It ends
 //! sooner when the budget of the turn is spent.
 
+use core::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex};
 use crate::base::time::Instant;
+use crate::group::waiting::Timer;
 use crate::group::{Group, Role, SavedGroup, Shared, Source};
 use crate::machine::collections::shares_value;
 use crate::machine::command::Command;
@@ -23,6 +26,8 @@ pub(super) const PAGE_BYTES: usize = 256 << 10;
 const CHUNK_BYTES: usize = 16 << 10;
 /// A log is kept for a backup while it has at most this fraction of the log memory, or four segments.
 const KEPT_LOG_DIVISOR: usize = 64;
+/// It is kept for so long after the last page.
+const KEPT_LOG_FOR: Duration = Duration::from_secs(2);
 
 #[derive(Serialize, Deserialize)]
 struct Cursor {
@@ -100,7 +105,7 @@ impl Group {
                 return Err(PageError::Cursor);
             }
         }
-        self.record_backup_reader(shared, last.index);
+        self.record_backup_reader(shared, now, last.index);
         // A leader whose state turns out to be corrupt steps down.
         if last == applied && self.fill_page(shared, &mut keys, page).map_err(|Damaged| PageError::NotLeader)? {
             self.record_description(shared, now, page);
@@ -150,10 +155,12 @@ impl Group {
     }
 
     /// Records the last entry that a backup has.
-    pub(super) fn record_backup_reader(&mut self, shared: &Shared, last: LogIndex) {
+    pub(super) fn record_backup_reader(&mut self, shared: &mut Shared, now: Instant, last: LogIndex) {
+        let Role::Leader(leader) = &mut self.role else { return };
         let bytes_max = (shared.settings.log_bytes / KEPT_LOG_DIVISOR).max(4 * shared.settings.segment_bytes);
-        if let Role::Leader(leader) = &mut self.role {
-            leader.replication.record_backup_reader(last, bytes_max);
+        let timer = shared.waiting.timers.arm(now.saturating_add(KEPT_LOG_FOR), Timer::IdleBackup(self.config.group));
+        if let Some(earlier) = leader.replication.record_backup_reader(last, bytes_max, timer) {
+            _ = shared.waiting.timers.cancel(earlier);
         }
     }
 

@@ -64,7 +64,7 @@ impl Group {
         while last.index < through && page.records().len() < PAGE_BYTES {
             last = self.push_entries(&shared.pool, last.index, through, page).0;
         }
-        self.record_backup_reader(shared, last.index);
+        self.record_backup_reader(shared, now, last.index);
         if last.index < end || !is_confirmed {
             let position = Position { group, entry: (last.epoch, last.index) };
             return Ok(Some(LogCursor { position, mark }.encode()));

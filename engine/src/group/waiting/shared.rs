@@ -100,4 +100,6 @@ pub(crate) enum Timer {
     Chunk(GroupId),
     /// A backup has not released the commits in time.
     Hold(GroupId),
+    /// A backup has stopped reading the log.
+    IdleBackup(GroupId),
 }

@@ -14,8 +14,8 @@ pub(super) const UNLIMITED: LogIndex = LogIndex(u64::MAX);
 pub(super) struct ForBackup {
     /// When the hold began, and the timer that ends it.
     hold: Option<(Instant, TimerId)>,
-    /// The last entry that the backup has, and the bytes up to which the log is kept for it.
-    reader: Option<(LogIndex, usize)>,
+    /// The last entry that the backup has, the bytes up to which the log is kept for it, and the timer that forgets it.
+    reader: Option<(LogIndex, usize, TimerId)>,
 }
 
 impl Replication {
@@ -36,8 +36,19 @@ impl Replication {
     }
 
     /// Records the last entry that a backup has. It counts only while the log has that entry and at most `log_bytes_max`.
-    pub(in crate::group) fn record_backup_reader(&mut self, last: LogIndex, log_bytes_max: usize) {
-        self.backup.reader = Some((last, log_bytes_max));
+    /// Returns the timer of the record that it replaces.
+    pub(in crate::group) fn record_backup_reader(
+        &mut self,
+        last: LogIndex,
+        log_bytes_max: usize,
+        timer: TimerId,
+    ) -> Option<TimerId> {
+        self.backup.reader.replace((last, log_bytes_max, timer)).map(|(.., timer)| timer)
+    }
+
+    /// Keeps no more entries for a backup.
+    pub(in crate::group) fn forget_backup_reader(&mut self) {
+        self.backup.reader = None;
     }
 
     /// Whether a backup has yet to read a part of the oldest segment of a short log.
@@ -45,7 +56,7 @@ impl Replication {
     /// Segments are freed in the order in which they were begun. Beside a busy group, that of a quiet one would go as soon as it is
     /// full, with entries that were appended a moment ago.
     pub(in crate::group) fn is_oldest_unread(&self, log: &Log) -> bool {
-        self.backup.reader.is_some_and(|(last, bytes_max)| {
+        self.backup.reader.is_some_and(|(last, bytes_max, _)| {
             (log.base().index..log.last()).contains(&last)
                 && log.len_bytes() <= bytes_max
                 && !log.can_release_oldest(last)
