@@ -598,7 +598,7 @@ impl Group {
             // The end of the turn sends it.
             Timer::Chunk(_) => {}
             Timer::Hold(_) => {
-                leading.leader.replication.release_commits();
+                leading.leader.replication.release_commits(now);
                 leading.advance_commit(shared, now);
             }
             Timer::IdleBackup(_) => leading.leader.replication.forget_backup_reader(),

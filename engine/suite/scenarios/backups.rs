@@ -139,6 +139,21 @@ fn a_hold_ends_at_its_limit_and_leaves_no_mark() {
 }
 
 #[test]
+fn a_leader_commits_for_a_while_between_two_holds() {
+    let mut cluster = warm(fixed_lease());
+    hold(&mut cluster, A, LIMIT);
+    cluster.run_for(10);
+    hold(&mut cluster, A, Duration::from_secs(1));
+    let write = cluster.set(b"x", b"1");
+    cluster.run_for(40);
+    cluster.assert_done(write);
+    hold(&mut cluster, A, LIMIT);
+    let write = cluster.set(b"x", b"2");
+    cluster.run_for(2);
+    assert!(cluster.end(write).is_none());
+}
+
+#[test]
 fn the_mark_of_a_deposed_leader_is_never_confirmed_and_its_successor_continues_the_log() {
     let mut cluster = warm(fixed_lease());
     let mut reader = Reader::copy(&mut cluster, G);

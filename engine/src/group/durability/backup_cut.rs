@@ -11,10 +11,10 @@ use crate::storage::wal::backup::{LogCursor, Mark, PageError, Position};
 use crate::storage::wal::record::entry_id;
 
 impl Group {
-    /// Commits nothing that is appended from now on, for at most `limit`. A leader that holds already does not extend that.
+    /// Commits nothing that is appended from now on, for at most `limit`. A leader that holds, or has just held, ignores it.
     pub(crate) fn hold_commits(&mut self, shared: &mut Shared, now: Instant, limit: Duration) {
         let Role::Leader(leader) = &mut self.role else { return };
-        if leader.replication.may_read(self.replica.commit) && leader.replication.holds_since().is_none() {
+        if leader.replication.may_read(self.replica.commit) && leader.replication.may_hold(now) {
             let timer = shared.waiting.timers.arm(now.saturating_add(limit), Timer::Hold(self.config.group));
             leader.replication.hold_commits(now, self.replica.log.last(), timer);
         }
@@ -26,7 +26,7 @@ impl Group {
         if leader.replication.holds_since() != Some(since) {
             return None;
         }
-        let (last, timer) = leader.replication.release_commits()?;
+        let (last, timer) = leader.replication.release_commits(now)?;
         _ = shared.waiting.timers.cancel(timer);
         let group = self.config.group;
         if self.replica.commit < self.replica.log.last() {

@@ -5,21 +5,31 @@ use super::Replication;
 use crate::base::ids::LogIndex;
 use crate::base::time::Instant;
 use crate::storage::log::Log;
+use crate::storage::wal::backup::HOLD_MAX;
 use crate::util::wheel::TimerId;
 
 /// The greatest index that a leader may commit while it holds nothing.
 pub(super) const UNLIMITED: LogIndex = LogIndex(u64::MAX);
+/// After a hold, a leader begins no other for this many times as long, so that a loop of holds cannot stop its writes.
+const REST_FACTOR: u32 = 3;
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(super) struct ForBackup {
     /// When the hold began, and the timer that ends it.
     hold: Option<(Instant, TimerId)>,
+    /// When the next hold may begin.
+    rests_until: Instant,
     /// The last entry that the backup has, the bytes up to which the log is kept for it, and the timer that forgets it.
     reader: Option<(LogIndex, usize, TimerId)>,
 }
 
 impl Replication {
-    /// Commits nothing behind `last` from now on. It must not be holding already.
+    /// Whether it holds nothing, and has rested since its last hold.
+    pub(in crate::group) fn may_hold(&self, now: Instant) -> bool {
+        self.backup.hold.is_none() && self.backup.rests_until <= now
+    }
+
+    /// Commits nothing behind `last` from now on. [`Replication::may_hold`] must be true.
     pub(in crate::group) fn hold_commits(&mut self, now: Instant, last: LogIndex, timer: TimerId) {
         (self.commit_max, self.backup.hold) = (last, Some((now, timer)));
     }
@@ -30,8 +40,9 @@ impl Replication {
     }
 
     /// Ends the hold, if there is one. Returns the last entry before it, and its timer.
-    pub(in crate::group) fn release_commits(&mut self) -> Option<(LogIndex, TimerId)> {
-        let (_, timer) = self.backup.hold.take()?;
+    pub(in crate::group) fn release_commits(&mut self, now: Instant) -> Option<(LogIndex, TimerId)> {
+        let (since, timer) = self.backup.hold.take()?;
+        self.backup.rests_until = now.saturating_add(now.since(since).min(HOLD_MAX) * REST_FACTOR);
         Some((core::mem::replace(&mut self.commit_max, UNLIMITED), timer))
     }
 

@@ -30,7 +30,7 @@ const FOLLOW_EVERY: Duration = Duration::from_millis(10);
 const POLL_AFTER: Duration = Duration::from_millis(1);
 /// How often a group is copied at most.
 const COPIES_MAX: u32 = 8;
-/// What the first hold may take beyond its round trips. Each that fails doubles it.
+/// What the first hold may take beyond its round trips. After one that fails, it is as long as that attempt.
 const HOLD_SLACK: Duration = Duration::from_millis(3);
 /// How many cuts are taken at most to find one during which the core's keys do not change.
 const CUTS_MAX: u32 = 5;
@@ -116,10 +116,11 @@ impl<'a> Logs<'a> {
         if self.gap_from(Slot(0)).is_some() {
             return Ok(None);
         }
+        let began = Instant::now();
         let cut = source.cut(self.hold_slack)?;
         let cursors = self.copied.iter().map(|(first, log)| Some((*first, log.position.cursor_to(&cut)?)));
         let Some(mut cursors) = cursors.collect::<Option<Vec<Cursor>>>() else {
-            self.hold_slack = self.hold_slack.saturating_mul(2);
+            self.hold_slack = self.hold_slack.max(began.elapsed());
             return Err(source.refusal("the leaders did not all hold their commits at once; check `quorate status`"));
         };
         let mut advanced_at = Instant::now();
