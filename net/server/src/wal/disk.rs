@@ -97,7 +97,7 @@ impl FileDisk {
         Self { courtesy: Some(Courtesy::default()), ..self }
     }
 
-    /// Syncs no file. That is for a log which counts only once another `FileDisk` has synced it, as that of a backup.
+    /// Syncs nothing. That is for a log which counts only once it and its directory have been synced otherwise, as that of a backup.
     #[must_use]
     pub fn unsynced(self) -> Self {
         Self { is_unsynced: true, ..self }
@@ -110,6 +110,10 @@ impl FileDisk {
 
     pub(crate) fn path_of(&self, number: u64) -> PathBuf {
         self.dir.join(format!("{}{number}.{}", self.prefix(), self.extension))
+    }
+
+    fn sync_entries(&self) -> io::Result<()> {
+        if self.is_unsynced { Ok(()) } else { sync_dir(&self.dir) }
     }
 
     fn prefix(&self) -> String {
@@ -191,7 +195,7 @@ impl Disk for FileDisk {
     fn create(&mut self, file: u64) -> io::Result<()> {
         (self.number, self.open) = (file, None);
         self.with_space(|disk| private_file::open(&disk.path())?.set_len(0))?;
-        sync_dir(&self.dir)
+        self.sync_entries()
     }
 
     fn allocate(&mut self, file: u64, len: u64) -> io::Result<()> {
@@ -234,7 +238,7 @@ impl Disk for FileDisk {
         // The blocks of a file are freed only when it is closed.
         let last_use = File::options().write(true).open(self.path()).or_else(|_| File::open(self.path()))?;
         fs::remove_file(self.path())?;
-        sync_dir(&self.dir)?;
+        self.sync_entries()?;
         let (shrinking, hurry) = bounded(0);
         self.shrinking = Some(shrinking);
         let may_go_on = move |pause| hurry.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);

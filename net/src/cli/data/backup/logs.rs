@@ -199,7 +199,7 @@ impl<'a> Logs<'a> {
 
     fn discard(&mut self, first: Slot) -> anyhow::Result<()> {
         self.copied.remove(&first);
-        let mut disk = self.catalog.disk(first);
+        let mut disk = self.catalog.disk(first).unsynced();
         disk.remove(0).map_err(|error| unwritable(&disk, &error))
     }
 }
