@@ -48,6 +48,12 @@ impl GroupBackup {
         self.0.replica.slots()
     }
 
+    /// Returns the index of its last entry.
+    #[must_use]
+    pub fn last_index(&self) -> u64 {
+        self.0.replica.last().index.0
+    }
+
     /// Returns how many keys it has.
     #[must_use]
     pub fn key_count(&self) -> usize {

@@ -36,6 +36,9 @@ pub(in crate::cli) struct Catalog {
     /// One for each group. Earlier releases wrote none.
     #[serde(default)]
     unstored: Vec<Unstored>,
+    /// One for each group, or none in a backup of an earlier release. A log whose last batch is blank would pass for a shorter one.
+    #[serde(default)]
+    last_indexes: Vec<u64>,
     /// An instance without state for each checked group that has one, by the first slot of the group.
     #[serde(skip)]
     lacking: BTreeMap<Slot, String>,
@@ -45,8 +48,20 @@ pub(in crate::cli) struct Catalog {
 
 impl Catalog {
     pub(super) fn new(dir: &Path, id: u64, cluster: String, partitions: u16) -> Self {
-        let (dir, (groups, unstored, lacking, floors, core_keys)) = (dir.to_owned(), Default::default());
-        Self { dir, id, cluster, partitions, began_ms: now_ms(), groups, unstored, lacking, floors, core_keys }
+        let (dir, (groups, unstored, last_indexes, lacking, floors, core_keys)) = (dir.to_owned(), Default::default());
+        Self {
+            dir,
+            id,
+            cluster,
+            partitions,
+            began_ms: now_ms(),
+            groups,
+            unstored,
+            last_indexes,
+            lacking,
+            floors,
+            core_keys,
+        }
     }
 
     pub(in crate::cli) fn open(dir: &Path) -> anyhow::Result<Self> {
@@ -72,6 +87,7 @@ impl Catalog {
         let group = self.check_group(slots, &Machines::default())?;
         self.floors = self.floors.max(group.floors());
         self.unstored.push(Unstored::of(&group));
+        self.last_indexes.push(group.last_index());
         self.groups.push((slots, group.key_count() as u64));
         Ok(())
     }
@@ -90,6 +106,9 @@ impl Catalog {
         let group =
             GroupBackup::read_with(&mut disk, machines.clone()).map_err(|error| unusable(&disk.path(), &error))?;
         ensure!(group.slots() == slots, unusable(&disk.path(), &WalError::Damaged("it holds other slots")));
+        let listed = self.slots().zip(&self.last_indexes).find(|(listed, _)| *listed == slots);
+        let is_whole = listed.is_none_or(|(_, last)| *last == group.last_index());
+        ensure!(is_whole, unusable(&disk.path(), &WalError::Damaged("it ends early")));
         Ok(group)
     }
 
