@@ -103,6 +103,21 @@ fn a_backup_holds_a_prefix_of_the_writes_of_one_client() {
 }
 
 #[test]
+fn a_backup_without_a_cut_fails_and_can_still_be_restored() {
+    let cluster = Cluster::start(&Shape::one().partitions(2));
+    ask(&cluster, 1, "MSET {a}1 1 {a}2 2");
+    for user in ["hold", "release"] {
+        let line = format!("ACL SETUSER {user} on >secret ~* +@all -backup.{user}");
+        until("the user is set", || (ask(&cluster, 1, &line) == Reply::ok()).then_some(()));
+        let backup = cluster.folder().join(user);
+        let (code, output) = verb(&cluster, &["backup", text(&backup), "--user", user, "--password", "secret"], 1);
+        assert!(code == 1 && output.contains("not of one moment") && output.contains("NOPERM"), "{output}");
+        let (code, output) = run(&["backup", "verify", text(&backup)]);
+        assert!(code == 0 && output.starts_with("verified 2 keys"), "{output}");
+    }
+}
+
+#[test]
 fn a_partial_or_damaged_backup_and_a_wrong_target_are_refused() {
     let mut cluster = Cluster::start(&Shape::one().partitions(2));
     let (backup, whole) = (cluster.folder().join("backup"), cluster.folder().join("whole"));

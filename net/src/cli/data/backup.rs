@@ -17,7 +17,7 @@ use quorate_engine::slots::SLOT_COUNT;
 use quorate_server::io::random::random_id;
 
 use self::catalog::Catalog;
-use self::logs::Logs;
+use self::logs::{Logs, Written};
 use self::source::Source;
 use super::replay::tally::grouped;
 use crate::cli::endpoint::ConnectArgs;
@@ -86,8 +86,8 @@ fn create(dir: &Path, endpoint: &ConnectArgs) -> Result<Catalog, Failure> {
     create_empty(dir).map_err(failed)?;
     let id = random_id().context("cannot draw an id").map_err(failed)?;
     let mut catalog = Catalog::new(dir, id, report.cluster, source.partitions()?);
-    let (groups, core_keys) = Logs::new(&catalog).write(&mut source)?;
-    catalog.record_moment();
+    let Written { groups, core_keys, cut_ms } = Logs::new(&catalog).write(&mut source)?;
+    catalog.record_cut(cut_ms);
     let bar = progress("verifying");
     for slots in groups {
         catalog.add_group(slots).map_err(failed)?;

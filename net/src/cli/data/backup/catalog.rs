@@ -42,13 +42,17 @@ pub(in crate::cli) struct Catalog {
     /// An instance without state for each checked group that has one, by the first slot of the group.
     #[serde(skip)]
     lacking: BTreeMap<Slot, String>,
+    /// Why the groups that were just copied are not of one moment.
+    #[serde(skip)]
+    no_cut: Option<String>,
     floors: Floors,
     pub(in crate::cli) core_keys: Vec<(String, Vec<u8>)>,
 }
 
 impl Catalog {
     pub(super) fn new(dir: &Path, id: u64, cluster: String, partitions: u16) -> Self {
-        let (dir, (groups, unstored, last_indexes, lacking, floors, core_keys)) = (dir.to_owned(), Default::default());
+        let (dir, (groups, unstored, last_indexes, lacking, no_cut, floors, core_keys)) =
+            (dir.to_owned(), Default::default());
         Self {
             dir,
             id,
@@ -59,6 +63,7 @@ impl Catalog {
             unstored,
             last_indexes,
             lacking,
+            no_cut,
             floors,
             core_keys,
         }
@@ -77,9 +82,12 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// Dates the backup to now.
-    pub(super) fn record_moment(&mut self) {
-        self.began_ms = now_ms();
+    /// Dates the backup to its cut, or records why it has none.
+    pub(super) fn record_cut(&mut self, cut_ms: Result<u64, String>) {
+        match cut_ms {
+            Ok(cut_ms) => self.began_ms = cut_ms,
+            Err(cause) => self.no_cut = Some(cause),
+        }
     }
 
     /// Verifies the log that has been written for the next slots, and lists it.
@@ -119,10 +127,14 @@ impl Catalog {
         Ok(group)
     }
 
-    /// Fails if a group that was checked lacks the state of an instance.
+    /// Fails if a group that was checked lacks the state of an instance, or if the cut has failed.
     pub(super) fn check_complete(&self) -> anyhow::Result<()> {
-        let Some(instance) = self.lacking.values().next() else { return Ok(()) };
-        bail!("the backup lacks the state of {instance}; all other data can be restored from {}", self.dir.display())
+        let dir = self.dir.display();
+        if let Some(instance) = self.lacking.values().next() {
+            bail!("the backup lacks the state of {instance}; all other data can be restored from {dir}");
+        }
+        let Some(cause) = &self.no_cut else { return Ok(()) };
+        bail!("the backup in {dir} can be restored, but its groups are not of one moment: {cause}")
     }
 
     /// Returns the warning about the acknowledged writes that a restore drops, if there are any.
@@ -165,7 +177,7 @@ impl Catalog {
     }
 }
 
-fn now_ms() -> u64 {
+pub(super) fn now_ms() -> u64 {
     clock::wall_clock_ns() / 1_000_000
 }
 

@@ -1,5 +1,5 @@
 //! The logs of a backup in progress. Groups are copied one by one, and those that are copied follow their leaders' entries. In the
-//! end, all stop at one [cut](quorate_engine::wal::backup::Cut).
+//! end, all stop at one [cut](quorate_engine::wal::backup::Cut). If that fails, each group stays as of its own moment.
 //!
 //! # Bounds
 //! The logs buffer [`BYTES_PER_SLOT`] for each slot, and [`PAGES_MAX`] pages are in flight.
@@ -16,7 +16,7 @@ use quorate_engine::wal::backup::{PageError, Position};
 use quorate_engine::wal::{Batch, Disk as _, Writer};
 use quorate_server::wal::disk::FileDisk;
 
-use super::catalog::Catalog;
+use super::catalog::{Catalog, now_ms};
 use super::source::{ANSWER_WITHIN, Source, Stop};
 use super::{failed, progress, unstored};
 use crate::cli::Failure;
@@ -28,7 +28,7 @@ const PAGES_MAX: usize = 128;
 /// A busy leader keeps an entry for a fraction of a second.
 const FOLLOW_EVERY: Duration = Duration::from_millis(10);
 const POLL_AFTER: Duration = Duration::from_millis(1);
-/// How often a group is copied at most.
+/// How often a group is copied at most before the cut is given up.
 const COPIES_MAX: u32 = 8;
 /// What the first hold may take beyond its round trips. After one that fails, it is as long as that attempt.
 const HOLD_SLACK: Duration = Duration::from_millis(3);
@@ -41,9 +41,19 @@ pub(super) struct Logs<'a> {
     copied: BTreeMap<Slot, Log>,
     /// How often the log that begins at a slot could not be continued.
     losses: BTreeMap<Slot, u32>,
-    follow_at: Instant,
+    /// `None` once the cut is given up.
+    follow_at: Option<Instant>,
     hold_slack: Duration,
     cut_count: u32,
+}
+
+/// What the manifest needs to know of the logs.
+pub(super) struct Written {
+    /// In order.
+    pub(super) groups: Vec<SlotRange>,
+    pub(super) core_keys: Page,
+    /// The time of the cut in milliseconds since the Unix epoch, or why there is none.
+    pub(super) cut_ms: Result<u64, String>,
 }
 
 struct Log {
@@ -59,25 +69,51 @@ type Cursor = (Slot, Vec<u8>);
 impl<'a> Logs<'a> {
     pub(super) fn new(catalog: &'a Catalog) -> Self {
         let (copied, losses) = Default::default();
-        Self { catalog, copied, losses, follow_at: Instant::now(), hold_slack: HOLD_SLACK, cut_count: 0 }
+        Self { catalog, copied, losses, follow_at: Some(Instant::now()), hold_slack: HOLD_SLACK, cut_count: 0 }
     }
 
-    /// Writes and syncs a log for each group. Returns their slots in order, and the core's keys.
-    pub(super) fn write(mut self, source: &mut Source<'_>) -> Result<(Vec<SlotRange>, Page), Failure> {
-        let (bar, mut from) = (progress("backing up"), Slot(0));
-        let keys = loop {
-            if let Some(slot) = self.gap_from(from).or_else(|| self.gap_from(Slot(0))) {
-                bar.set_position(slot.0.into());
-                source.retry(|source| self.copy_group(source, slot))?;
-                from = slot;
-            } else if let Some(keys) = source.retry(|source| self.try_cut(source))? {
-                break keys;
-            }
+    /// Writes and syncs a log for each group.
+    pub(super) fn write(mut self, source: &mut Source<'_>) -> Result<Written, Failure> {
+        let (core_keys, cut_ms) = match self.copy_to_cut(source) {
+            Ok((keys, cut_ms)) => (keys, Ok(cut_ms)),
+            Err(Stop::Cluster(error)) => (self.copy_without_cut(source)?, Err(error.to_string())),
+            Err(Stop::NoCut(cause)) => (self.copy_without_cut(source)?, Err(cause)),
+            Err(Stop::Fatal(error)) => return Err(failed(error)),
         };
         for log in self.copied.values_mut() {
             log.flush(self.catalog.disk(log.slots.first)).map_err(failed)?;
         }
-        Ok((self.copied.values().map(|log| log.slots).collect(), keys))
+        Ok(Written { groups: self.copied.values().map(|log| log.slots).collect(), core_keys, cut_ms })
+    }
+
+    /// Returns the core's keys and the time of the cut.
+    fn copy_to_cut(&mut self, source: &mut Source<'_>) -> Result<(Page, u64), Stop> {
+        source.retry(Source::probe_leaders)?;
+        loop {
+            self.copy_missing(source)?;
+            if let Some(done) = source.retry(|source| self.try_cut(source))? {
+                return Ok(done);
+            }
+        }
+    }
+
+    /// Completes the backup without following any log, which works beside any rate of writes to the other groups. Returns the core's keys.
+    fn copy_without_cut(&mut self, source: &mut Source<'_>) -> Result<Page, Failure> {
+        self.follow_at = None;
+        self.copy_missing(source).map_err(Stop::into_failure)?;
+        let (_, keys) = source.retry(|source| source.core_keys(|_| Ok(()))).map_err(Stop::into_failure)?;
+        Ok(keys)
+    }
+
+    /// Copies groups until every slot has a log.
+    fn copy_missing(&mut self, source: &mut Source<'_>) -> Result<(), Stop> {
+        let (bar, mut from) = (progress("backing up"), Slot(0));
+        while let Some(slot) = self.gap_from(from).or_else(|| self.gap_from(Slot(0))) {
+            bar.set_position(slot.0.into());
+            source.retry(|source| self.copy_group(source, slot))?;
+            from = slot;
+        }
+        Ok(())
     }
 
     /// Returns the first slot from this one on that no log has.
@@ -110,13 +146,13 @@ impl<'a> Logs<'a> {
         }
     }
 
-    /// Brings all logs to one cut, and returns the core's keys as of then. `None` if it is to be repeated.
-    fn try_cut(&mut self, source: &mut Source<'_>) -> Result<Option<Page>, Stop> {
+    /// Brings all logs to one cut, and returns the core's keys as of then, and its time. `None` if it is to be repeated.
+    fn try_cut(&mut self, source: &mut Source<'_>) -> Result<Option<(Page, u64)>, Stop> {
         let (first_version, before) = source.core_keys(|source| self.keep_up(source))?;
         if self.gap_from(Slot(0)).is_some() {
             return Ok(None);
         }
-        let began = Instant::now();
+        let (began, cut_ms) = (Instant::now(), now_ms());
         let cut = source.cut(self.hold_slack)?;
         let cursors = self.copied.iter().map(|(first, log)| Some((*first, log.position.cursor_to(&cut)?)));
         let Some(mut cursors) = cursors.collect::<Option<Vec<Cursor>>>() else {
@@ -144,20 +180,20 @@ impl<'a> Logs<'a> {
         if !is_same {
             unstored::warn("the users or keys of the core kept changing, so the backup has them as of a moment later");
         }
-        Ok(Some(after))
+        Ok(Some((after, cut_ms)))
     }
 
     /// Reads the next page of each log, if that is due. A leader that fails is asked again the next time.
     fn keep_up(&mut self, source: &mut Source<'_>) -> Result<(), Stop> {
         let began = Instant::now();
-        if began < self.follow_at {
+        if self.follow_at.is_none_or(|at| began < at) {
             return Ok(());
         }
         let cursors: Vec<Cursor> = self.copied.iter().map(|(first, log)| (*first, log.position.cursor())).collect();
         match self.follow(source, &cursors) {
             Ok(behind) if !behind.is_empty() => {}
-            Ok(_) | Err(Stop::Cluster(_)) => self.follow_at = Instant::now() + began.elapsed().max(FOLLOW_EVERY),
-            Err(stop @ Stop::Fatal(_)) => return Err(stop),
+            Ok(_) | Err(Stop::Cluster(_)) => self.follow_at = Some(Instant::now() + began.elapsed().max(FOLLOW_EVERY)),
+            Err(stop @ (Stop::NoCut(_) | Stop::Fatal(_))) => return Err(stop),
         }
         Ok(())
     }
@@ -185,16 +221,18 @@ impl<'a> Logs<'a> {
         failure.map_or(Ok(behind), |error| Err(error.into()))
     }
 
-    fn record_loss(&mut self, first: Slot) -> anyhow::Result<()> {
+    fn record_loss(&mut self, first: Slot) -> Result<(), Stop> {
+        self.discard(first)?;
         let count = self.losses.entry(first).or_default();
         *count += 1;
-        anyhow::ensure!(
-            *count < COPIES_MAX,
+        if *count < COPIES_MAX {
+            return Ok(());
+        }
+        Err(Stop::NoCut(format!(
             "the group of slot {} was copied {COPIES_MAX} times, and each time its leader dropped later writes before they were \
-             read; raise node.log_memory, or run the backup on a host with a free processor and a faster disk",
+             read; raise node.log_memory, or run the backup near the nodes, with a free processor and a faster disk",
             first.0
-        );
-        self.discard(first)
+        )))
     }
 
     fn discard(&mut self, first: Slot) -> anyhow::Result<()> {

@@ -43,7 +43,32 @@ pub(super) struct GroupPage {
 pub(super) enum Stop {
     /// It may work another time.
     Cluster(AskError),
+    /// The groups can be copied, but not as of one moment. It has the cause and the remedy.
+    NoCut(String),
     Fatal(anyhow::Error),
+}
+
+impl Stop {
+    pub(super) fn into_failure(self) -> Failure {
+        match self {
+            Self::Cluster(error) => failure(error),
+            Self::NoCut(cause) => failed(anyhow!(cause)),
+            Self::Fatal(error) => failed(error),
+        }
+    }
+
+    /// Classifies the failure of a hold or a release.
+    fn of_hold(error: AskError) -> Self {
+        if let AskError::Refused { address, text } = &error
+            && text.contains("unknown command")
+        {
+            Self::NoCut(format!("{address} runs an older release; upgrade that node"))
+        } else if is_refused_with(&error, "NOPERM") {
+            Self::NoCut(format!("{error}; allow this user BACKUP.HOLD and BACKUP.RELEASE"))
+        } else {
+            Self::Cluster(error)
+        }
+    }
 }
 
 /// An address, and the words of a command.
@@ -69,7 +94,7 @@ impl<'a> Source<'a> {
         asker.ask(&[b"BACKUP.KEYS", b""]).map_err(failure)?;
         let mut source =
             Self { endpoint, leaders: Vec::new(), addresses: vec![endpoint.address().to_owned()], open: vec![asker] };
-        source.retry(Self::probe_leaders)?;
+        source.retry(|source| Ok(source.read_topology()?)).map_err(Stop::into_failure)?;
         Ok((source, report))
     }
 
@@ -78,7 +103,8 @@ impl<'a> Source<'a> {
         struct Group {
             partition: u16,
         }
-        let groups: Vec<Group> = self.retry(|source| source.ask_json(&[b"PARTITION", b"MAP", b"JSON"]))?;
+        let groups: Vec<Group> =
+            self.retry(|source| source.ask_json(&[b"PARTITION", b"MAP", b"JSON"])).map_err(Stop::into_failure)?;
         Ok(groups.iter().map(|group| group.partition + 1).max().unwrap_or(1))
     }
 
@@ -116,7 +142,7 @@ impl<'a> Source<'a> {
         let releases: Vec<Question> =
             held.map(|(to, ticket)| question(to, &[b"BACKUP.RELEASE", ticket.as_bytes()])).collect();
         let (replies, mut cut) = (self.ask_all(&releases), Cut::default());
-        tickets.into_iter().try_for_each(|ticket| ticket.map(drop))?;
+        tickets.into_iter().try_for_each(|ticket| ticket.map(drop)).map_err(Stop::of_hold)?;
         for ((address, _), reply) in releases.iter().zip(replies) {
             let Reply::Bulk(marks) = reply? else { return Err(unexpected(address).into()) };
             cut.add(&marks).map_err(|_| unexpected(address))?;
@@ -154,15 +180,13 @@ impl<'a> Source<'a> {
         Stop::Cluster(AskError::Refused { address: self.endpoint.address().to_owned(), text: text.to_owned() })
     }
 
-    pub(super) fn retry<T>(&mut self, mut step: impl FnMut(&mut Self) -> Result<T, Stop>) -> Result<T, Failure> {
+    pub(super) fn retry<T>(&mut self, mut step: impl FnMut(&mut Self) -> Result<T, Stop>) -> Result<T, Stop> {
         let mut spent = Duration::ZERO;
         loop {
             let began = Instant::now();
             let pause = match step(self) {
-                Ok(done) => return Ok(done),
-                Err(Stop::Fatal(error)) => return Err(failed(error)),
-                Err(Stop::Cluster(error)) if spent > RETRY_FOR => return Err(failure(error)),
-                Err(Stop::Cluster(error)) => RETRY_AFTER[usize::from(!is_brief(&error))],
+                Err(Stop::Cluster(error)) if spent <= RETRY_FOR => RETRY_AFTER[usize::from(!is_brief(&error))],
+                ended => return ended,
             };
             spent += began.elapsed().min(ANSWER_WITHIN) + pause;
             std::thread::sleep(pause);
@@ -170,7 +194,7 @@ impl<'a> Source<'a> {
     }
 
     /// Checks that each leader can take part in a cut. Returns their addresses.
-    fn probe_leaders(&mut self) -> Result<Vec<String>, Stop> {
+    pub(super) fn probe_leaders(&mut self) -> Result<Vec<String>, Stop> {
         if self.leaders.is_empty() {
             self.read_topology()?;
         }
@@ -178,15 +202,8 @@ impl<'a> Source<'a> {
         leaders.sort();
         leaders.dedup();
         let probes: Vec<Question> = leaders.iter().map(|to| question(to, &[b"BACKUP.RELEASE", b"0"])).collect();
-        match self.ask_all(&probes).into_iter().find_map(Result::err) {
-            None => Ok(leaders),
-            Some(AskError::Refused { address, text }) if text.contains("unknown command") => Err(Stop::Fatal(anyhow!(
-                "{address} runs an older release, which cannot give a backup of one moment; upgrade that node, or use the \
-                 `quorate backup` of its release"
-            ))),
-            Some(error) if is_refused_with(&error, "NOPERM") => Err(Stop::Fatal(error.into())),
-            Some(error) => Err(error.into()),
-        }
+        self.ask_all(&probes).into_iter().try_for_each(|reply| reply.map(drop)).map_err(Stop::of_hold)?;
+        Ok(leaders)
     }
 
     fn read_topology(&mut self) -> Result<(), AskError> {
