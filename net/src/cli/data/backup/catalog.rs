@@ -36,17 +36,37 @@ pub(in crate::cli) struct Catalog {
     /// One for each group. Earlier releases wrote none.
     #[serde(default)]
     unstored: Vec<Unstored>,
+    /// One for each group, or none in a backup of an earlier release. A log whose last batch is blank would pass for a shorter one.
+    #[serde(default)]
+    last_indexes: Vec<u64>,
     /// An instance without state for each checked group that has one, by the first slot of the group.
     #[serde(skip)]
     lacking: BTreeMap<Slot, String>,
+    /// Why the groups that were just copied are not of one moment.
+    #[serde(skip)]
+    no_cut: Option<String>,
     floors: Floors,
     pub(in crate::cli) core_keys: Vec<(String, Vec<u8>)>,
 }
 
 impl Catalog {
     pub(super) fn new(dir: &Path, id: u64, cluster: String, partitions: u16) -> Self {
-        let (dir, (groups, unstored, lacking, floors, core_keys)) = (dir.to_owned(), Default::default());
-        Self { dir, id, cluster, partitions, began_ms: now_ms(), groups, unstored, lacking, floors, core_keys }
+        let (dir, (groups, unstored, last_indexes, lacking, no_cut, floors, core_keys)) =
+            (dir.to_owned(), Default::default());
+        Self {
+            dir,
+            id,
+            cluster,
+            partitions,
+            began_ms: now_ms(),
+            groups,
+            unstored,
+            last_indexes,
+            lacking,
+            no_cut,
+            floors,
+            core_keys,
+        }
     }
 
     pub(in crate::cli) fn open(dir: &Path) -> anyhow::Result<Self> {
@@ -62,9 +82,12 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// Dates the backup to now.
-    pub(super) fn record_moment(&mut self) {
-        self.began_ms = now_ms();
+    /// Dates the backup to its cut, or records why it has none.
+    pub(super) fn record_cut(&mut self, cut_ms: Result<u64, String>) {
+        match cut_ms {
+            Ok(cut_ms) => self.began_ms = cut_ms,
+            Err(cause) => self.no_cut = Some(cause),
+        }
     }
 
     /// Verifies the log that has been written for the next slots, and lists it.
@@ -72,6 +95,7 @@ impl Catalog {
         let group = self.check_group(slots, &Machines::default())?;
         self.floors = self.floors.max(group.floors());
         self.unstored.push(Unstored::of(&group));
+        self.last_indexes.push(group.last_index());
         self.groups.push((slots, group.key_count() as u64));
         Ok(())
     }
@@ -90,6 +114,9 @@ impl Catalog {
         let group =
             GroupBackup::read_with(&mut disk, machines.clone()).map_err(|error| unusable(&disk.path(), &error))?;
         ensure!(group.slots() == slots, unusable(&disk.path(), &WalError::Damaged("it holds other slots")));
+        let listed = self.slots().zip(&self.last_indexes).find(|(listed, _)| *listed == slots);
+        let is_whole = listed.is_none_or(|(_, last)| *last == group.last_index());
+        ensure!(is_whole, unusable(&disk.path(), &WalError::Damaged("it ends early")));
         Ok(group)
     }
 
@@ -100,10 +127,14 @@ impl Catalog {
         Ok(group)
     }
 
-    /// Fails if a group that was checked lacks the state of an instance.
+    /// Fails if a group that was checked lacks the state of an instance, or if the cut has failed.
     pub(super) fn check_complete(&self) -> anyhow::Result<()> {
-        let Some(instance) = self.lacking.values().next() else { return Ok(()) };
-        bail!("the backup lacks the state of {instance}; all other data can be restored from {}", self.dir.display())
+        let dir = self.dir.display();
+        if let Some(instance) = self.lacking.values().next() {
+            bail!("the backup lacks the state of {instance}; all other data can be restored from {dir}");
+        }
+        let Some(cause) = &self.no_cut else { return Ok(()) };
+        bail!("the backup in {dir} can be restored, but its groups are not of one moment: {cause}")
     }
 
     /// Returns the warning about the acknowledged writes that a restore drops, if there are any.
@@ -146,7 +177,7 @@ impl Catalog {
     }
 }
 
-fn now_ms() -> u64 {
+pub(super) fn now_ms() -> u64 {
     clock::wall_clock_ns() / 1_000_000
 }
 
