@@ -75,31 +75,6 @@ fn workers_that_trim_drain_a_node_at_its_resident_limit() {
 }
 
 #[test]
-fn a_node_at_its_resident_limit_copies_no_long_name_for_a_deadline() {
-    let mut cluster = Cluster::start(&Shape::leader_and_followers());
-    let (mut client, [lasting, expiring]) = (cluster.connect(1), ["a", "b"].map(|letter| letter.repeat(100)));
-    for line in [format!("SET {lasting} v"), format!("SET {expiring} v EX 1000"), "SET short v".to_owned()] {
-        assert_eq!(client.ask_line(&line), Reply::ok());
-    }
-    cluster.node_mut(3).kill();
-    cluster.node_mut(3).start_with(&["--set", "node.resident_max=1MiB"]);
-    cluster.wait_for_member(1, 3);
-    until("the leader refuses", || client.ask(&["SET", "k", "v"]).is_error("OOM").then_some(()));
-    for request in [
-        &["EXPIRE", &lasting, "1000"][..],
-        &["GETEX", &lasting, "EX", "1000"][..],
-        &["EVAL", "return redis.call('EXPIRE', KEYS[1], 1000)", "1", &lasting][..],
-    ] {
-        let reply = client.ask(request);
-        assert!(reply.is_error("OOM"), "{request:?}: {reply:?}");
-    }
-    assert_eq!(client.ask(&["TTL", &lasting]), Reply::Int(-1));
-    for (key, seconds) in [(expiring.as_str(), "2000"), ("short", "1000"), (lasting.as_str(), "0")] {
-        assert_eq!(client.ask(&["EXPIRE", key, seconds]), Reply::Int(1), "{key}");
-    }
-}
-
-#[test]
 fn a_full_node_hands_its_groups_to_another() {
     let mut cluster = Cluster::start(&Shape::leader_and_followers().core(&[1, 2, 3]).joiners(1));
     let mut client = cluster.connect(1);

@@ -57,26 +57,7 @@ impl Room<'_> {
     ) -> Result<usize, Refusal> {
         self.check_quorum()?;
         self.shared.waiting.check(Limit::All)?;
-        let growth = self.check_bytes(command, growth, declared)?;
-        if growth == 0 && self.shared.memory.lowest() == 0 {
-            self.check_deadlines(command)?;
-        }
-        Ok(growth)
-    }
-
-    /// Refuses a write that only sets deadlines if a replica is near its resident limit, and their index would copy a long name.
-    /// Such copies are not counted, and can double the memory of the keys. A settlement must be logged, since the database has decided.
-    #[cold]
-    fn check_deadlines(self, command: &Command<'_>) -> Result<(), Refusal> {
-        let write = command.executed();
-        let leaf = write.nested().next().is_none().then_some(write);
-        let steps = || write.nested().map(|step| step.executed()).chain(leaf);
-        let is_refused = command.op != Op::Settle
-            && !is_versioned_write(command)
-            && steps().all(|step| matches!(step.op, Op::Expire | Op::GetExpire) || !step.op.is_write())
-            && self.memory_limit() == 0
-            && steps().any(|step| self.replica.state.keys().would_copy_name(&step));
-        if is_refused { Err(Refusal::OutOfMemory { used: self.used_bytes(), max: 0 }) } else { Ok(()) }
+        self.check_bytes(command, growth, declared)
     }
 
     /// As [`Room::check`], for an entry that is no request. The requests that need it may have used up the waiter limit.

@@ -14,7 +14,6 @@ use super::{Kv, SlotKeys, digest_of, digest_of_key, digest_of_name};
 use crate::base::ids::{LogIndex, Slot};
 use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
-use crate::machine::command::{Command, Flags, Op};
 use crate::machine::database::Database;
 use crate::machine::keys::key::Key;
 
@@ -29,16 +28,6 @@ impl Kv {
     /// Calls `expire` for up to `max` keys whose deadline is at or before `time`, earliest first.
     pub fn due(&self, time: LogTime, max: usize, mut expire: impl FnMut(&[u8], LogTime)) {
         self.deadlines.due(time).take(max).for_each(|(deadline, _, key, _)| expire(key, deadline));
-    }
-
-    /// Whether a command would give a key its first deadline, and the index would allocate a copy of its name. No count includes that.
-    pub(crate) fn would_copy_name(&self, command: &Command<'_>) -> bool {
-        let sets_deadline = command.op == Op::Expire || (command.op == Op::GetExpire && command.flags.has(Flags::TTL));
-        sets_deadline
-            && command.time > 0
-            && Key::inline(command.key).is_none()
-            && self.slots.contains(slot_of(command.key))
-            && self.item(command.key).is_some_and(|item| item.deadline().is_none())
     }
 
     /// Updates the index after the item of `key` has changed in its table. `before` is what `Item::indexed` returned until
