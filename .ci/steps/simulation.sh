@@ -33,7 +33,7 @@ planted() {
 
 # The larger sizes that the model explores, and rules of the protocol that are taken away: it must miss each.
 model() {
-    cargo test --workspace --test model -- --test-threads 2 --ignored --nocapture
+    cargo test --workspace --test model --test convoys -- --test-threads 2 --ignored --nocapture
     # What RUSTFLAGS do, but for our own crates only: all others are compiled already.
     RUSTC_WORKSPACE_WRAPPER="$(script rustc-planted 'exec "$@" --cfg planted')" \
         cargo test --workspace --test model -- --nocapture
