@@ -6,6 +6,7 @@ mod exits;
 mod outdated;
 mod replaced;
 mod restored;
+mod resuming;
 mod slow_disks;
 mod stage;
 mod voters;

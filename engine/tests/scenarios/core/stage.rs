@@ -108,7 +108,7 @@ pub(crate) struct Node {
     /// Its wiped stores with their ids, which may return.
     pub(crate) old_stores: Vec<(MemoryStore, u64)>,
     /// Grows with each start; 0 while it is down.
-    nonce: u64,
+    pub(crate) nonce: u64,
     pub(crate) replica: Option<ReplicaId>,
     pub(crate) updates: BTreeMap<GroupId, ConfigUpdate>,
     turns: u64,
