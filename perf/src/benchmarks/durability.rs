@@ -111,7 +111,7 @@ impl Trial {
         let (_processes, _folder, primary) =
             redis::serve_appending(TempFolder::new_in(&self.dir())?, (server, harness), 2)?;
         let theirs = rate(resp_generator(RespDriver::connect(&primary, 1, LARGE_VALUE, Promise::Reply)?))?;
-        Ok(("async, 4 KiB, window 64, writes/s", ours, "Valkey appendonly", theirs))
+        Ok(("async, native, 4 KiB, window 64, writes/s", ours, "Valkey appendonly", theirs))
     }
 
     /// Returns the figures in which the default mode is compared with `memory`, each with its name.
@@ -157,13 +157,16 @@ impl Trial {
     }
 
     fn time_recoveries(&self, harness: &Path) -> Result<Vec<Row>> {
-        let time = |keys| {
+        let time = |keys: u64| {
             let mut nodes = self.start(harness, "async", keys)?;
             (0..CORE_NODES).for_each(|_| nodes.kill_last());
             let began = Instant::now();
             (0..CORE_NODES).try_for_each(|_| nodes.start_killed())?;
             nodes.wait_ready()?;
-            anyhow::Ok(began.elapsed().as_secs_f64() * 1000.0)
+            let elapsed = began.elapsed();
+            let count = await_ready("the recovery", &mut [], || call(&nodes.resp_address(1), &["DBSIZE"]))?;
+            ensure!(count == keys.to_string(), "the nodes have recovered {count} of {keys} keys");
+            anyhow::Ok(elapsed.as_secs_f64() * 1000.0)
         };
         let ours = time(self.keys)?;
         let mut rows = vec![("recovery, ms", ours, "a tenth of the keys", time(self.keys / 10)?)];
