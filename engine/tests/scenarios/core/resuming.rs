@@ -1,15 +1,13 @@
 //! A ring does not prove that its process has ended, so the core gives its incarnation to no other process while it hears that one.
 
 use quorate_engine::control::state::{Resumption, Saved};
-use quorate_engine::time::Instant;
 
 use super::stage::{SUSPICION_MS, Stage, nonce};
 use super::{A, C, settled, state};
 
 /// Returns whether the core has accepted the claim shortly afterwards.
 fn claim(stage: &mut Stage, resumption: Resumption) -> bool {
-    let now = Instant(stage.now);
-    stage.node_mut(A).core.as_mut().expect("it runs").handle_resumption(now, resumption);
+    stage.resume(A, resumption);
     stage.run_for(SUSPICION_MS);
     state(stage, A).registered(C, resumption.new) == Some(resumption.replica)
 }

@@ -24,7 +24,7 @@ use quorate_engine::control::consensus::{
 };
 use quorate_engine::control::operation::{Decision, Operation, Outcome};
 use quorate_engine::control::record::ConfigUpdate;
-use quorate_engine::control::state::{Birth, Command, Hope, State};
+use quorate_engine::control::state::{Birth, Command, Hope, Resumption, State};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::slots::SlotMap;
@@ -380,6 +380,14 @@ impl Stage {
         if let Some(core) = self.nodes.get_mut(&node).and_then(|node| node.core.as_mut()) {
             core.handle(now, input);
         }
+        self.after(node);
+    }
+
+    /// Gives a core node the claim of a process with a log. Its incarnation may then get a second nonce.
+    pub(crate) fn resume(&mut self, node: NodeId, resumption: Resumption) {
+        let now = Instant(self.now);
+        self.named.remove(&resumption.replica);
+        self.node_mut(node).core.as_mut().expect("it runs").handle_resumption(now, resumption);
         self.after(node);
     }
 
